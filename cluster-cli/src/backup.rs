@@ -16,8 +16,8 @@ use futures::future::try_join_all;
 use quoris_resp::Reply;
 
 use crate::{
-    address::Address,
     args::Backup,
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     manifest::{CRC64, Manifest, ShardFile, damaged},
     output::say,
@@ -111,7 +111,7 @@ pub async fn take(survey: &Survey, shard: &Shard, password: Option<&str>) -> Out
     let followers = shard.members.iter().filter(|it| it.role == Role::Follower && answers(&it.id));
     let mut outcome = None;
     for member in followers.chain([leader]) {
-        match take_from(&member.address, shard, offset, password).await {
+        match take_from(&member.endpoint(), shard, offset, password).await {
             Ok(taken) => return Ok(taken),
             Err(failure) => outcome = Some(failure),
         }
@@ -120,7 +120,7 @@ pub async fn take(survey: &Survey, shard: &Shard, password: Option<&str>) -> Out
 }
 
 async fn take_from(
-    address: &Address,
+    address: &Endpoint,
     shard: &Shard,
     offset: i64,
     password: Option<&str>,

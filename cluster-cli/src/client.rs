@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
+    endpoint::Endpoint,
     failure::{Code, Outcome},
     survey::{self, Survey},
-    tls,
     view::View,
     wire::{Connection, is_transient, refusal},
 };
@@ -31,15 +31,15 @@ const AGREED_WITHIN: Duration = Duration::from_secs(10);
 pub struct Client {
     password: Option<String>,
     /// Whom to ask, the one that answered last in front.
-    nodes: Vec<Address>,
+    nodes: Vec<Endpoint>,
     connection: Option<Connection>,
 }
 
 impl Client {
     /// Talks to the cluster of this node, which has to answer now.
-    pub async fn open(seed: &Address, password: Option<&str>) -> Outcome<Self> {
+    pub async fn open(seed: &Endpoint, password: Option<&str>) -> Outcome<Self> {
         let mut connection = Connection::open(seed, password).await?;
-        let view = View::read(&connection.call(&["CLUSTER", "SHARDS"]).await?, seed, tls::is_on())?;
+        let view = connection.view().await?;
         let password = password.map(str::to_owned);
         let mut client = Self { password, nodes: vec![seed.clone()], connection: Some(connection) };
         client.meet(&view);
@@ -57,7 +57,10 @@ impl Client {
         for place in 0..self.nodes.len() {
             match survey::take(&self.nodes[place], self.password()).await {
                 Ok(survey) => {
-                    self.nodes[..=place].rotate_right(1);
+                    if place > 0 {
+                        self.nodes[..=place].rotate_right(1);
+                        self.connection = None;
+                    }
                     self.meet(&survey.view);
                     return Ok(survey);
                 }
@@ -70,7 +73,7 @@ impl Client {
     /// The cluster as one of its nodes sees it.
     pub async fn view(&mut self) -> Outcome<View> {
         let reply = self.call(&["CLUSTER", "SHARDS"]).await?;
-        Ok(View::read(&reply, &self.nodes[0], tls::is_on())?)
+        self.connection.as_ref().expect("it has just answered").read_view(&reply)
     }
 
     /// Sends a command to whoever can answer it.
@@ -82,7 +85,7 @@ impl Client {
                 Ok(Reply::Error(text)) => {
                     let failure = refusal(&self.nodes[0], command, &text);
                     match redirection(&text) {
-                        Some(elsewhere) => self.prefer(elsewhere),
+                        Some(elsewhere) => self.follow_redirect(&elsewhere).await,
                         None if is_transient(&text) => {}
                         None => return Err(failure),
                     }
@@ -121,7 +124,7 @@ impl Client {
     /// Talks to the others from now on: this node leaves, and nobody can be told to forget himself.
     pub fn part_with(&mut self, node: &Address) {
         if self.nodes.len() > 1 {
-            self.nodes.retain(|known| known != node);
+            self.nodes.retain(|known| known.address() != node);
             self.connection = None;
         }
     }
@@ -135,16 +138,24 @@ impl Client {
     /// Remembers nodes for the day on which the others are gone.
     fn meet(&mut self, view: &View) {
         for member in view.members() {
-            if !self.nodes.contains(&member.address) {
-                self.nodes.push(member.address.clone());
+            // A replacement may have taken over the address of an earlier member.
+            match self.nodes.iter_mut().find(|known| *known.address() == member.address) {
+                Some(known) => *known = member.endpoint(),
+                None => self.nodes.push(member.endpoint()),
             }
         }
     }
 
-    fn prefer(&mut self, node: Address) {
-        self.nodes.retain(|known| *known != node);
-        self.nodes.insert(0, node);
-        self.connection = None;
+    /// A redirect carries no node ID, so its target is looked up in the view of the node that sent it.
+    async fn follow_redirect(&mut self, target: &Address) {
+        if let Some(mut connection) = self.connection.take()
+            && let Ok(view) = connection.view().await
+        {
+            self.meet(&view);
+        }
+        if let Some(place) = self.nodes.iter().position(|known| known.address() == target) {
+            self.nodes[..=place].rotate_right(1);
+        }
     }
 }
 

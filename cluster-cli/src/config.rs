@@ -76,7 +76,7 @@ async fn open(target: &ClusterTarget) -> Outcome<Vec<Outcome<Node>>> {
         Ok(Node {
             address: member.address.clone(),
             leads: member.role == Role::Leader,
-            connection: Connection::open(&member.address, password).await?,
+            connection: Connection::open(&member.endpoint(), password).await?,
         })
     });
     Ok(join_all(opened).await)

@@ -18,9 +18,9 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    address::Address,
     args::Create,
     confirm::confirm,
+    endpoint::Endpoint,
     failure::{Code, Failure, Outcome},
     findings::{Severity, judge},
     hosts,
@@ -52,7 +52,7 @@ pub async fn run(args: &Create) -> Outcome {
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("asking {}", counted(args.nodes.len() as u64, "node")));
     let nodes = hosts::whole(&args.nodes, password).await?;
-    let found = inspect(&nodes, password).await?;
+    let (found, nodes) = inspect(&nodes, password).await?;
     progress.finish();
     let Some(candidates) = found.into_candidates(args.replicas)? else {
         announce(args, Formed::Already, None);
@@ -83,19 +83,19 @@ pub async fn run(args: &Create) -> Outcome {
 
 /// Forms a cluster of these nodes and no others, without questions: what `demo` and `operate` need.
 pub async fn form(
-    nodes: &[Address],
+    nodes: &[Endpoint],
     replicas: usize,
     password: Option<&str>,
     timeout: Duration,
     progress: &mut Progress,
 ) -> Outcome<Formed> {
-    let found = inspect(nodes, password).await?;
+    let (found, nodes) = inspect(nodes, password).await?;
     let Some(candidates) = found.into_candidates(replicas)? else {
-        wait_until_healthy(nodes, password, Instant::now() + timeout, progress).await?;
+        wait_until_healthy(&nodes, password, Instant::now() + timeout, progress).await?;
         return Ok(Formed::Already);
     };
     let plan = plan::draw(&candidates, replicas)?;
-    carry_out(&plan, nodes, password, timeout, progress).await?;
+    carry_out(&plan, &nodes, password, timeout, progress).await?;
     Ok(Formed::Now)
 }
 
@@ -116,18 +116,18 @@ fn announce(args: &Create, formed: Formed, plan: Option<&Plan>) {
 
 async fn carry_out(
     plan: &Plan,
-    nodes: &[Address],
+    nodes: &[Endpoint],
     password: Option<&str>,
     timeout: Duration,
     progress: &mut Progress,
 ) -> Outcome {
     let deadline = Instant::now() + timeout;
     progress.step(format!("sending the plan to {}", counted(nodes.len() as u64, "node")));
-    let mut waiting: Vec<&Address> = nodes.iter().collect();
+    let mut waiting: Vec<&Endpoint> = nodes.iter().collect();
     loop {
         let attempts = waiting.iter().map(|node| hand_over(node, password, plan));
         let results = join_all(attempts).await;
-        let failed: Vec<(&Address, Failure)> = waiting
+        let failed: Vec<(&Endpoint, Failure)> = waiting
             .iter()
             .zip(results)
             .filter_map(|(node, result)| Some((*node, result.err()?)))
@@ -149,7 +149,7 @@ async fn carry_out(
 }
 
 /// Gives an empty node its place in a new cluster, so that nobody on the way can read the secret.
-async fn hand_over(node: &Address, password: Option<&str>, plan: &Plan) -> Outcome {
+async fn hand_over(node: &Endpoint, password: Option<&str>, plan: &Plan) -> Outcome {
     let mut connection = Connection::open(node, password).await?;
     let key = ask_for_key(&mut connection).await?;
     let sealed = plan.sealed(&key, random_bytes()?);
@@ -169,7 +169,7 @@ pub async fn take(node: &mut Connection, sealed: &str) -> Outcome {
 
 /// Until every node answers, every shard has its leader and all agree.
 async fn wait_until_healthy(
-    nodes: &[Address],
+    nodes: &[Endpoint],
     password: Option<&str>,
     deadline: Instant,
     progress: &mut Progress,

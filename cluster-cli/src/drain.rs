@@ -5,9 +5,9 @@ use serde_json::json;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
-    address::Address,
     args::Drain,
     confirm::confirm,
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     output::say,
     progress::Progress,
@@ -26,7 +26,7 @@ pub async fn run(args: &Drain) -> Outcome {
     Ok(())
 }
 
-async fn drain(node: &Address, args: &Drain) -> Outcome {
+async fn drain(node: &Endpoint, args: &Drain) -> Outcome {
     let password = args.access.password.as_deref();
     let (verb, question) = if args.undo {
         ("UNDRAIN", format!("Let {node} lead again?"))
@@ -45,7 +45,7 @@ async fn drain(node: &Address, args: &Drain) -> Outcome {
     let mut connection = Connection::open(node, password).await?;
     connection.call_patiently(&["CLUSTER", verb], args.timeout).await?;
     if !args.undo {
-        wait_until_follower(node, args).await?;
+        wait_until_follower(&connection.endpoint(), args).await?;
     }
     if args.output.json {
         say(json!({ "node": node, "drained": !args.undo }));
@@ -59,7 +59,7 @@ async fn drain(node: &Address, args: &Drain) -> Outcome {
     Ok(())
 }
 
-async fn wait_until_follower(node: &Address, args: &Drain) -> Outcome {
+async fn wait_until_follower(node: &Endpoint, args: &Drain) -> Outcome {
     let deadline = Instant::now() + args.timeout;
     let mut progress = Progress::new(args.output.json);
     loop {

@@ -10,6 +10,7 @@ use crate::{
     address::Address,
     args::Failover,
     confirm::confirm,
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     output::say,
     progress::Progress,
@@ -24,6 +25,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 pub async fn run(args: &Failover) -> Outcome {
     let password = args.access.password.as_deref();
     let before = report(&args.node, password).await?;
+    let target = Endpoint::member(args.node.address().clone(), before.identity());
     let shard = shard_of(&before, &args.node)?;
     let old_leader = shard.leader().map(|leader| leader.address.clone());
     if shard.leader().is_some_and(|leader| leader.id == before.id) {
@@ -51,9 +53,9 @@ pub async fn run(args: &Failover) -> Outcome {
     )?;
     let mut progress = Progress::new(args.output.json);
     progress.step(format!("moving the leadership of slots {slots} to {}", args.node));
-    let mut node = Connection::open(&args.node, password).await?;
+    let mut node = Connection::open(&target, password).await?;
     node.call_patiently(&["CLUSTER", "FAILOVER"], args.timeout).await?;
-    wait_until_leader(args).await?;
+    wait_until_leader(&target, args).await?;
     progress.finish();
     if args.output.json {
         say(json!({ "leader": args.node, "was": old_leader, "slots": shard.slots }));
@@ -63,10 +65,10 @@ pub async fn run(args: &Failover) -> Outcome {
     Ok(())
 }
 
-async fn wait_until_leader(args: &Failover) -> Outcome {
+async fn wait_until_leader(target: &Endpoint, args: &Failover) -> Outcome {
     let deadline = Instant::now() + args.timeout;
     loop {
-        let now = report(&args.node, args.access.password.as_deref()).await?;
+        let now = report(target, args.access.password.as_deref()).await?;
         if now.own_entry().is_some_and(|member| member.role == Role::Leader) {
             return Ok(());
         }

@@ -6,12 +6,15 @@
 
 use futures::future::try_join_all;
 
-use crate::{address::Address, failure::Outcome, survey::fields, wire::Connection};
+use crate::{
+    address::Address, endpoint::Endpoint, failure::Outcome, survey::fields, wire::Connection,
+};
 
 /// The nodes that were named, each followed by the others of its process that were not.
-pub async fn whole(named: &[Address], password: Option<&str>) -> Outcome<Vec<Address>> {
+pub async fn whole(named: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Endpoint>> {
     let neighbours = try_join_all(named.iter().map(|node| ask(node, password))).await?;
-    Ok(line_up(named, neighbours))
+    let named: Vec<Address> = named.iter().map(|node| node.address().clone()).collect();
+    Ok(line_up(&named, neighbours).into_iter().map(Endpoint::seed).collect())
 }
 
 fn line_up(named: &[Address], neighbours: Vec<Vec<Address>>) -> Vec<Address> {
@@ -29,7 +32,7 @@ fn line_up(named: &[Address], neighbours: Vec<Vec<Address>>) -> Vec<Address> {
 }
 
 /// The other nodes in the process of this one.
-async fn ask(node: &Address, password: Option<&str>) -> Outcome<Vec<Address>> {
+async fn ask(node: &Endpoint, password: Option<&str>) -> Outcome<Vec<Address>> {
     let mut connection = Connection::open(node, password).await?;
     let info = fields(&connection.call(&["INFO", "server"]).await?);
     let number = |text: &str| text.parse::<u16>().ok();

@@ -51,7 +51,7 @@ mod writer;
 use std::process::ExitCode;
 
 use clap::Parser;
-use quoris_survey::{address, findings, table, view};
+use quoris_survey::{address, endpoint, findings, table, view};
 
 use crate::{
     args::{Cli, Command},

@@ -10,7 +10,7 @@ use crate::{
 
 /// Asks one node, and nobody else.
 pub async fn run(node: &Address, password: Option<&str>) -> Outcome {
-    let reply = Connection::open(node, password).await?.call(&["PING"]).await?;
+    let reply = Connection::ping(node, password).await?;
     if reply.as_str() != Some("PONG") {
         return Err(Failure::unreachable(format!("{node} answered {reply:?} instead of PONG")));
     }

@@ -8,6 +8,7 @@ use quoris_topology::{Address as Place, NodeId};
 
 use crate::{
     address::Address,
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     plan::Candidate,
     survey::{fields, key_count},
@@ -58,15 +59,20 @@ impl Found {
     }
 }
 
-/// Asks the nodes that `create` is to make a cluster of, changing nothing.
-pub async fn inspect(nodes: &[Address], password: Option<&str>) -> Outcome<Found> {
-    judge(&ask_all(nodes, password).await?)
+/// Asks the nodes that `create` is to make a cluster of, changing nothing. Also returns the
+/// [`Recruit::endpoint`] of each.
+pub async fn inspect(
+    nodes: &[Endpoint],
+    password: Option<&str>,
+) -> Outcome<(Found, Vec<Endpoint>)> {
+    let recruits = ask_all(nodes, password).await?;
+    Ok((judge(&recruits)?, recruits.iter().map(Recruit::endpoint).collect()))
 }
 
 /// Asks the nodes that are to join this cluster, changing nothing. Those that are in it already
 /// have been invited before, and are welcome.
 pub async fn newcomers(
-    nodes: &[Address],
+    nodes: &[Endpoint],
     password: Option<&str>,
     cluster: &View,
 ) -> Outcome<Vec<Recruit>> {
@@ -89,7 +95,7 @@ pub async fn newcomers(
     Ok(recruits)
 }
 
-async fn ask_all(nodes: &[Address], password: Option<&str>) -> Outcome<Vec<Recruit>> {
+async fn ask_all(nodes: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Recruit>> {
     let mut named = BTreeSet::new();
     if let Some(node) = nodes.iter().find(|node| !named.insert(*node)) {
         return Err(Failure::refused(format!("{node} is named twice; name each node once")));
@@ -98,6 +104,11 @@ async fn ask_all(nodes: &[Address], password: Option<&str>) -> Outcome<Vec<Recru
 }
 
 impl Recruit {
+    /// An endpoint for this node that stays valid while the node joins a cluster.
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint::joining(self.address.clone(), self.candidate.id.to_string())
+    }
+
     /// Whether it belongs to a cluster of several nodes.
     pub fn has_joined(&self) -> bool {
         self.view.members().count() > 1
@@ -163,17 +174,17 @@ fn judge(recruits: &[Recruit]) -> Outcome<Found> {
 }
 
 /// Asks one node, changing nothing.
-pub async fn ask(address: &Address, password: Option<&str>) -> Outcome<Recruit> {
+pub async fn ask(address: &Endpoint, password: Option<&str>) -> Outcome<Recruit> {
     let mut node = Connection::open(address, password).await?;
     let id = node.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default();
     let id: NodeId = id.parse().map_err(|_| {
         Failure::refused(format!("{address} calls itself {id:?}, which is no node id"))
     })?;
-    let view = View::read(&node.call(&["CLUSTER", "SHARDS"]).await?, address, tls::is_on())?;
+    let view = node.view().await?;
     let key_count = key_count(&fields(&node.call(&["INFO", "keyspace"]).await?));
     let settings = settings(&mut node).await?;
     Ok(Recruit {
-        address: address.clone(),
+        address: address.address().clone(),
         candidate: Candidate { id, place: place(address, &settings)? },
         zone: settings.get("cluster-zone").cloned().unwrap_or_default(),
         key_count,

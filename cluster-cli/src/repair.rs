@@ -90,7 +90,7 @@ async fn prove(shard: &Shard, password: Option<&str>) -> Outcome {
     let Some(leader) = shard.leader() else {
         return Err(Failure::refused("nobody leads the node's shard; see `cluster-cli check`"));
     };
-    let mut leader = Connection::open(&leader.address, password).await?;
+    let mut leader = Connection::open(&leader.endpoint(), password).await?;
     leader.call(&["DBSIZE"]).await.map(|_| ())
 }
 

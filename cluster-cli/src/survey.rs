@@ -9,15 +9,17 @@ use quoris_survey::COMMANDS;
 pub use quoris_survey::survey::*;
 use tokio::time::Instant;
 
-use crate::{address::Address, failure::Outcome, tls, view::Member, wire::Connection};
+use crate::{
+    address::Address, endpoint::Endpoint, failure::Outcome, tls, view::Member, wire::Connection,
+};
 
 /// Asks the cluster that `seed` belongs to.
-pub async fn take(seed: &Address, password: Option<&str>) -> Outcome<Survey> {
+pub async fn take(seed: &Endpoint, password: Option<&str>) -> Outcome<Survey> {
     let first = report(seed, password).await?;
     let mut reports: BTreeMap<String, Result<Report, String>> = BTreeMap::new();
     let others: Vec<&Member> =
         first.view.members().filter(|member| member.id != first.id).collect();
-    let asked = others.iter().map(|member| report(&member.address, password));
+    let asked = others.iter().map(async |member| report(&member.endpoint(), password).await);
     for (member, outcome) in others.iter().zip(join_all(asked).await) {
         reports.insert(member.id.clone(), outcome.map_err(|failure| failure.to_string()));
     }
@@ -27,7 +29,7 @@ pub async fn take(seed: &Address, password: Option<&str>) -> Outcome<Survey> {
 }
 
 /// Asks one node.
-pub async fn report(address: &Address, password: Option<&str>) -> Outcome<Report> {
+pub async fn report(address: &Endpoint, password: Option<&str>) -> Outcome<Report> {
     ask(&mut Connection::open(address, password).await?, address).await
 }
 

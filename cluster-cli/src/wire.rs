@@ -4,6 +4,9 @@
 //! It speaks RESP2 and never says `HELLO`, so that it can talk to a node whose
 //! later commands are refused for want of a password and report just that.
 //! Errors keep the node's own words.
+//!
+//! A [`Connection`] can only be opened to an [`Endpoint`], and is returned only after the server has
+//! reported the cluster, shard and node ID that the endpoint expects.
 
 use std::{io, time::Duration};
 
@@ -18,9 +21,12 @@ pub use quoris_survey::reply::Read;
 
 use crate::{
     address::Address,
+    endpoint::{Endpoint, Identity},
     failure::{Failure, Outcome},
     login::Login,
+    survey::{fields, number},
     tls::{self, Stream},
+    view::View,
 };
 
 /// How long a node may take to accept a connection or to answer.
@@ -35,22 +41,45 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Room for replies to begin with.
 const READ_BYTES: usize = 64 << 10;
 
-/// A connection to one node, authenticated if there is a password.
+/// An authenticated connection to a server whose identity has been verified.
 #[derive(Debug)]
 pub struct Connection {
     address: Address,
+    identity: Identity,
+    by_tls: bool,
     stream: Box<dyn Stream>,
     patience: Duration,
 }
 
 impl Connection {
-    /// Connects, and authenticates when a user or a password is given.
-    pub async fn open(address: &Address, password: Option<&str>) -> Outcome<Self> {
-        Self::open_as(address, &Login::own(password)).await
+    /// Connects as the tool's own user. See [`Connection::open_as`].
+    pub async fn open(endpoint: &Endpoint, password: Option<&str>) -> Outcome<Self> {
+        Self::open_as(endpoint, &Login::own(password)).await
     }
 
-    /// The same as anybody, on either side.
-    pub async fn open_as(address: &Address, login: &Login) -> Outcome<Self> {
+    /// Connects, authenticates and verifies the server's identity. A server other than the expected one
+    /// counts as unreachable.
+    pub async fn open_as(endpoint: &Endpoint, login: &Login) -> Outcome<Self> {
+        let mut connection = Self::dial(endpoint, login).await?;
+        let info = fields(&connection.call(&["INFO", "cluster"]).await?);
+        let node = if number(&info, "cluster_enabled") == Some(1) {
+            connection.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default()
+        } else {
+            String::new()
+        };
+        connection.identity = Identity::new(&info, node);
+        let verified = endpoint.verify(&connection.identity);
+        verified.map_err(|wrong| Failure::unreachable(wrong.to_string()))?;
+        Ok(connection)
+    }
+
+    /// Sends `PING` to whichever server is at the address, and returns the reply.
+    pub async fn ping(address: &Address, password: Option<&str>) -> Outcome<Reply> {
+        Self::dial(address, &Login::own(password)).await?.call(&["PING"]).await
+    }
+
+    /// Connects and authenticates. Private, because the identity is not verified yet.
+    async fn dial(address: &Address, login: &Login) -> Outcome<Self> {
         let dial = async {
             let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
             tls::secure(stream, &address.host, login.side).await
@@ -64,11 +93,38 @@ impl Connection {
             }
             Err(_) => return Err(silent(address, PATIENCE)),
         };
-        let mut connection = Self { address: address.clone(), stream, patience: PATIENCE };
+        let mut connection = Self {
+            address: address.clone(),
+            identity: Identity::default(),
+            by_tls: tls::is_on_for(login.side),
+            stream,
+            patience: PATIENCE,
+        };
         if let Some(words) = login.words() {
             connection.call(&words).await?;
         }
         Ok(connection)
+    }
+
+    /// The IDs that the server reported.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// An endpoint for further connections to this very server.
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint::member(self.address.clone(), self.identity.clone())
+    }
+
+    /// The cluster as this server sees it (`CLUSTER SHARDS`).
+    pub async fn view(&mut self) -> Outcome<View> {
+        let reply = self.call(&["CLUSTER", "SHARDS"]).await?;
+        self.read_view(&reply)
+    }
+
+    /// Parses this server's reply to `CLUSTER SHARDS`.
+    pub fn read_view(&self, reply: &Reply) -> Outcome<View> {
+        Ok(View::read(reply, &self.identity.cluster, &self.address, self.by_tls)?)
     }
 
     /// The same connection, over which a node may take its time.
@@ -251,10 +307,7 @@ mod tests {
             assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
             stream.write_all(bytes).await.expect("the client listens");
         };
-        let client = async {
-            let mut connection = Connection::open(&Address::new("127.0.0.1", port), None).await?;
-            connection.call(&["PING"]).await
-        };
+        let client = async { Connection::ping(&Address::new("127.0.0.1", port), None).await };
         tokio::join!(node, client).1
     }
 

@@ -10,10 +10,9 @@ use quoris_topology::key_slot;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    address::Address,
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     login::Login,
-    tls,
     view::{Member, Shard, View},
     wire::Connection,
 };
@@ -52,10 +51,10 @@ impl Request {
 
 /// The cluster that is written to.
 pub struct Writer {
-    seed: Address,
+    seed: Endpoint,
     login: Login,
     view: View,
-    links: BTreeMap<Address, Link>,
+    links: BTreeMap<Endpoint, Link>,
 }
 
 /// A connection to a leader, and the database that it has selected.
@@ -69,7 +68,7 @@ type Placed<T> = (usize, T);
 
 impl Writer {
     /// A writer to the cluster that `seed` belongs to and that looks so.
-    pub fn new(seed: &Address, login: Login, view: View) -> Writer {
+    pub fn new(seed: &Endpoint, login: Login, view: View) -> Writer {
         Writer { seed: seed.clone(), login, view, links: BTreeMap::new() }
     }
 
@@ -82,7 +81,7 @@ impl Writer {
     pub async fn connect_to_leaders(&self) -> Outcome<Vec<Connection>> {
         let mut leaders = Vec::new();
         for leader in self.view.shards.iter().filter_map(Shard::leader) {
-            leaders.push(Connection::open_as(&leader.address, &self.login).await?);
+            leaders.push(Connection::open_as(&leader.endpoint(), &self.login).await?);
         }
         Ok(leaders)
     }
@@ -94,7 +93,7 @@ impl Writer {
         let mut replies: Vec<Reply> = requests.iter().map(|_| Reply::Null).collect();
         let mut requests: Vec<Placed<Request>> = requests.into_iter().enumerate().collect();
         while !requests.is_empty() {
-            let mut shares: BTreeMap<Address, Vec<Placed<Request>>> = BTreeMap::new();
+            let mut shares: BTreeMap<Endpoint, Vec<Placed<Request>>> = BTreeMap::new();
             for (place, request) in requests {
                 shares.entry(self.leader_of(request.slot)).or_default().push((place, request));
             }
@@ -122,24 +121,21 @@ impl Writer {
         Ok(replies)
     }
 
-    fn leader_of(&self, slot: u16) -> Address {
+    fn leader_of(&self, slot: u16) -> Endpoint {
         let owns = |ranges: &[(u16, u16)]| ranges.iter().any(|(a, b)| (*a..=*b).contains(&slot));
         let shard = self.view.shards.iter().find(|shard| owns(&shard.slots));
         let leader: Option<&Member> = shard.and_then(Shard::leader);
         // Whoever is asked instead says that it does not lead, and then it is looked again.
-        leader.map_or(self.seed.clone(), |it| it.address.clone())
+        leader.map_or(self.seed.clone(), Member::endpoint)
     }
 
     /// Asks who leads, whoever answers first.
     async fn look_again(&mut self) {
-        let known: Vec<Address> = self.view.members().map(|it| it.address.clone()).collect();
+        let known: Vec<Endpoint> = self.view.members().map(Member::endpoint).collect();
         for address in known {
             let node = Connection::open_as(&address, &self.login).await;
             let Ok(mut node) = node else { continue };
-            let Ok(reply) = node.call(&["CLUSTER", "SHARDS"]).await else { continue };
-            let Ok(view) = View::read(&reply, &address, tls::is_on_for(self.login.side)) else {
-                continue;
-            };
+            let Ok(view) = node.view().await else { continue };
             let led = |shard: &Shard| shard.slots.is_empty() || shard.leader().is_some();
             if view.shards.iter().all(led) {
                 self.view = view;
@@ -151,7 +147,7 @@ impl Writer {
 
 /// What came of sending a share.
 struct Sent {
-    address: Address,
+    address: Endpoint,
     link: Option<Link>,
     done: Vec<Placed<Reply>>,
     undone: Vec<Placed<Request>>,
@@ -159,7 +155,7 @@ struct Sent {
 }
 
 async fn send(
-    address: Address,
+    address: Endpoint,
     link: Option<Link>,
     share: Vec<Placed<Request>>,
     login: &Login,

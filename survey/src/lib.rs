@@ -7,6 +7,7 @@
 
 pub mod address;
 pub mod document;
+pub mod endpoint;
 pub mod findings;
 pub mod job;
 pub mod naming;

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::{
     Unreadable,
     address::Address,
+    endpoint::Identity,
     reply::Read,
     view::{Member, View},
 };
@@ -58,16 +59,22 @@ impl Report {
             return Err(Unreadable(format!("{address} has not answered everything")));
         };
         let general = fields(general);
+        let identity = Identity::new(&general, id.text().unwrap_or_default());
         Ok(Self {
-            id: id.text().unwrap_or_default(),
+            id: identity.node,
             version: general.get("quoris_version").cloned().unwrap_or_default(),
             key_count: key_count(&general),
             memory_bytes: number(&general, "used_memory").unwrap_or(0),
-            view: View::read(shards, address, by_tls)?,
+            view: View::read(shards, &identity.cluster, address, by_tls)?,
             info: fields(info),
             general,
             asked,
         })
+    }
+
+    /// The IDs that the node reported for itself.
+    pub fn identity(&self) -> Identity {
+        Identity::new(&self.general, self.id.clone())
     }
 
     /// The node's own line in its own view.
@@ -220,6 +227,8 @@ pub mod fixture {
     pub fn whole() -> View {
         let member = |port: u16, role| Member {
             id: format!("{port:040}"),
+            cluster: String::new(),
+            shard: format!("{:x}", port - (port - 7000) % 3).repeat(10),
             address: Address::new("127.0.0.1", port),
             zone: String::new(),
             role,

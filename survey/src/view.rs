@@ -5,7 +5,12 @@ use std::collections::BTreeMap;
 use quoris_resp::Reply;
 use serde::Serialize;
 
-use crate::{Unreadable, address::Address, reply::Read};
+use crate::{
+    Unreadable,
+    address::Address,
+    endpoint::{Endpoint, Identity},
+    reply::Read,
+};
 
 /// As an index.
 pub const SLOT_COUNT: usize = quoris_topology::SLOT_COUNT as usize;
@@ -31,7 +36,11 @@ pub enum Role {
 pub struct Member {
     /// 40 hex digits.
     pub id: String,
-    /// Where clients are sent.
+    /// The ID of its cluster; empty for Redis and Valkey.
+    pub cluster: String,
+    /// The ID of its shard.
+    pub shard: String,
+    /// Where clients are sent. To connect, use [`Member::endpoint`].
     pub address: Address,
     /// `cluster-zone`; empty if it is not set.
     pub zone: String,
@@ -39,6 +48,18 @@ pub struct Member {
     pub role: Role,
     /// How far its log is applied, in the unit that the node reports.
     pub offset: i64,
+}
+
+impl Member {
+    /// The IDs that the node must report.
+    pub fn identity(&self) -> Identity {
+        Identity { cluster: self.cluster.clone(), shard: self.shard.clone(), node: self.id.clone() }
+    }
+
+    /// Its address, for connections that are refused if another node answers there.
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint::member(self.address.clone(), self.identity())
+    }
 }
 
 /// One shard: what it owns and who serves it.
@@ -72,14 +93,22 @@ pub struct View {
 }
 
 impl View {
-    /// Reads a reply to `CLUSTER SHARDS`. A node that announces no address of
+    /// Reads a reply to `CLUSTER SHARDS` from a node of the cluster with ID `cluster`. A node that announces no address of
     /// its own is reached where it answered, and one with two ports `by_tls` or not.
     ///
     /// # Errors
     /// If it is none.
-    pub fn read(reply: &Reply, answered_at: &Address, by_tls: bool) -> Result<Self, Unreadable> {
-        let shards: Option<Vec<Shard>> =
-            reply.items().iter().map(|shard| read_shard(shard, answered_at, by_tls)).collect();
+    pub fn read(
+        reply: &Reply,
+        cluster: &str,
+        answered_at: &Address,
+        by_tls: bool,
+    ) -> Result<Self, Unreadable> {
+        let shards: Option<Vec<Shard>> = reply
+            .items()
+            .iter()
+            .map(|shard| read_shard(shard, cluster, answered_at, by_tls))
+            .collect();
         let shards = shards.ok_or_else(|| {
             Unreadable(format!(
                 "{answered_at} gave an answer to CLUSTER SHARDS that cannot be read; \
@@ -158,7 +187,7 @@ pub fn slot_ranges(ranges: &[SlotRange]) -> String {
     ranges.iter().map(range).collect::<Vec<_>>().join(", ")
 }
 
-fn read_shard(reply: &Reply, answered_at: &Address, by_tls: bool) -> Option<Shard> {
+fn read_shard(reply: &Reply, cluster: &str, answered_at: &Address, by_tls: bool) -> Option<Shard> {
     let bounds: Option<Vec<u16>> = reply
         .field("slots")?
         .items()
@@ -171,16 +200,22 @@ fn read_shard(reply: &Reply, answered_at: &Address, by_tls: bool) -> Option<Shar
         return None;
     }
     slots.sort_unstable();
+    let id = reply.field("id").and_then(Read::text).unwrap_or_default();
     let nodes = reply.field("nodes")?.items().iter();
     let members: Option<Vec<Member>> =
-        nodes.map(|node| read_member(node, answered_at, by_tls)).collect();
+        nodes.map(|node| read_member(node, cluster, &id, answered_at, by_tls)).collect();
     let mut members = members?;
     members.sort_by(|a, b| a.address.cmp(&b.address));
-    let id = reply.field("id").and_then(Read::text).unwrap_or_default();
     Some(Shard { id, slots, members })
 }
 
-fn read_member(node: &Reply, answered_at: &Address, by_tls: bool) -> Option<Member> {
+fn read_member(
+    node: &Reply,
+    cluster: &str,
+    shard: &str,
+    answered_at: &Address,
+    by_tls: bool,
+) -> Option<Member> {
     let named = |field: &str| {
         let text = node.field(field)?.text()?;
         (!text.is_empty() && text != "?").then_some(text)
@@ -195,6 +230,8 @@ fn read_member(node: &Reply, answered_at: &Address, by_tls: bool) -> Option<Memb
     let offset = node.field("replication-offset").and_then(|value| value.text()?.parse().ok());
     Some(Member {
         id: node.field("id")?.text()?,
+        cluster: cluster.to_owned(),
+        shard: shard.to_owned(),
         address: Address::new(host, port),
         zone: named("availability-zone").unwrap_or_default(),
         role,
@@ -220,7 +257,7 @@ mod tests {
     }
 
     fn read(shards: Vec<Reply>) -> Result<View, Unreadable> {
-        View::read(&Reply::Array(shards), &Address::new("asked", 7), false)
+        View::read(&Reply::Array(shards), "cluster", &Address::new("asked", 7), false)
     }
 
     #[test]

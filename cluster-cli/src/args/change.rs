@@ -5,7 +5,7 @@ use std::{str::FromStr, time::Duration};
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::{Access, Output, seconds};
-use crate::{address::Address, view::SlotRange};
+use crate::{address::Address, endpoint::Endpoint, view::SlotRange};
 
 /// What every change asks before it begins.
 #[derive(Debug, Args)]
@@ -23,7 +23,7 @@ pub struct Consent {
 pub struct Pace {
     /// Any node of the cluster
     #[arg(short, long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     #[command(flatten)]
     pub consent: Consent,
     /// Return once it is under way; `jobs watch` shows how far it is
@@ -40,7 +40,7 @@ pub struct Pace {
 pub struct AddNode {
     /// The new nodes, which are empty
     #[arg(value_name = "HOST:PORT", required = true)]
-    pub nodes: Vec<Address>,
+    pub nodes: Vec<Endpoint>,
     /// The shard that they join; without it, the smallest ones, hosts and zones apart
     #[arg(long)]
     pub shard: Option<String>,
@@ -72,7 +72,7 @@ pub struct ReplaceNode {
     pub old: String,
     /// The empty node that takes its place
     #[arg(value_name = "NEW")]
-    pub new: Address,
+    pub new: Endpoint,
     /// How long the new node may take to catch up
     #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = seconds)]
     pub timeout: Duration,
@@ -85,7 +85,7 @@ pub struct ReplaceNode {
 pub struct AddShard {
     /// The nodes of the new shard, which are empty: 1, 3 or 5
     #[arg(value_name = "HOST:PORT", required = true)]
-    pub nodes: Vec<Address>,
+    pub nodes: Vec<Endpoint>,
     /// Give it no slots yet
     #[arg(long)]
     pub empty: bool,
@@ -175,7 +175,7 @@ pub struct Jobs {
 pub struct ClusterTarget {
     /// Any node of the cluster
     #[arg(short, long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]
@@ -244,7 +244,7 @@ pub struct Operate {
 pub struct Drain {
     /// The nodes
     #[arg(value_name = "HOST:PORT", required = true)]
-    pub nodes: Vec<Address>,
+    pub nodes: Vec<Endpoint>,
     /// Let it lead again
     #[arg(long)]
     pub undo: bool,

@@ -3,14 +3,14 @@
 use clap::Args;
 
 use super::{Access, Consent, Output};
-use crate::{address::Address, login::Login, selection::Selection};
+use crate::{endpoint::Endpoint, login::Login, selection::Selection};
 
 /// The server that clients come from.
 #[derive(Debug, Args)]
 pub struct OldServer {
     /// The old server, or any master of its cluster
     #[arg(value_name = "OLD:PORT")]
-    pub address: Address,
+    pub address: Endpoint,
     /// The user that the tool is to the old server, if not the default one
     #[arg(long, env = "QUORIS_SOURCE_USER", value_name = "NAME")]
     pub source_user: Option<String>,
@@ -33,7 +33,7 @@ pub struct Import {
     pub source: OldServer,
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     /// Change over as soon as the cluster has everything: the old server refuses writes from then on.
     /// Without it, follow until Ctrl-C
     #[arg(long)]
@@ -56,10 +56,10 @@ pub struct Import {
 pub struct Export {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT")]
-    pub node: Address,
+    pub node: Endpoint,
     /// The Redis or Valkey, or any master of its cluster
     #[arg(value_name = "OLD:PORT")]
-    pub target: Address,
+    pub target: Endpoint,
     /// End as soon as nothing is left to copy. Without it, follow until Ctrl-C
     #[arg(long)]
     pub once: bool,
@@ -89,7 +89,7 @@ pub struct Compare {
     pub source: OldServer,
     /// Any node of the cluster that follows it
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     /// How often to draw 500 keys of each database
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub rounds: u32,

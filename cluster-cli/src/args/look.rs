@@ -5,14 +5,14 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{Access, Output, seconds};
-use crate::address::Address;
+use crate::endpoint::Endpoint;
 
 /// `status`, `check` and `doctor`.
 #[derive(Debug, Args)]
 pub struct Target {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]
@@ -24,7 +24,7 @@ pub struct Target {
 pub struct Top {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     /// Between two looks
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
     pub every: Duration,
@@ -42,7 +42,7 @@ pub struct Top {
 pub struct Ask {
     /// The node
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     #[command(flatten)]
     pub access: Access,
 }

@@ -16,7 +16,7 @@ pub use self::change::{
 };
 pub use self::copy::{Compare, Export, Import};
 pub use self::look::{Ask, Target, Top};
-use crate::{address::Address, log::Since, selection::Selection};
+use crate::{endpoint::Endpoint, log::Since, selection::Selection};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -215,7 +215,7 @@ pub struct Verify {
 pub struct Events {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     /// Show new events as they happen, until Ctrl-C
     #[arg(short, long)]
     pub follow: bool,
@@ -250,7 +250,7 @@ pub struct Output {
 pub struct Create {
     /// The nodes, or one of each process that runs several; leaders are spread over their hosts
     #[arg(value_name = "HOST:PORT", required = true)]
-    pub nodes: Vec<Address>,
+    pub nodes: Vec<Endpoint>,
     /// Followers per shard: 0, 2 or 4
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub replicas: usize,
@@ -270,7 +270,7 @@ pub struct Create {
 pub struct Failover {
     /// The follower that is to lead its shard
     #[arg(value_name = "HOST:PORT")]
-    pub node: Address,
+    pub node: Endpoint,
     #[command(flatten)]
     pub consent: Consent,
     /// How long it may take
@@ -290,7 +290,7 @@ pub struct Backup {
     pub dir: PathBuf,
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]
@@ -305,7 +305,7 @@ pub struct Restore {
     pub from: PathBuf,
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     /// Go on from the backup to this time (UTC), by the archived log: 15m, 2h, or 2026-01-31T12:30
     #[arg(long, value_name = "TIME", requires = "archive")]
     pub until: Option<Since>,
@@ -337,7 +337,7 @@ pub struct Repair {
     pub dir: PathBuf,
     /// Any other node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Address,
+    pub node: Endpoint,
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]

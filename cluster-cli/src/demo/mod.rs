@@ -23,6 +23,7 @@ use crate::{
     address::Address,
     args::Demo,
     create::{Formed, form},
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     output::{say, tell},
     program::node_program,
@@ -72,7 +73,8 @@ async fn serve(processes: &mut [Process], args: &Demo, addresses: &[Address]) ->
         process.wait_until_it_answers().await?;
     }
     let replicas = usize::from(args.nodes_per_shard) - 1;
-    let formed = form(addresses, replicas, None, FORM_WITHIN, &mut progress).await?;
+    let nodes: Vec<_> = addresses.iter().cloned().map(Endpoint::seed).collect();
+    let formed = form(&nodes, replicas, None, FORM_WITHIN, &mut progress).await?;
     progress.finish();
     introduce(args, addresses, formed);
     let mut watched: FuturesUnordered<_> = processes.iter_mut().map(Process::keep_alive).collect();

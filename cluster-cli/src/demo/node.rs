@@ -110,11 +110,7 @@ impl Process {
                     "the node on {address} ended ({status}): {reason}"
                 )));
             }
-            let answered = match Connection::open(address, None).await {
-                Ok(mut connection) => connection.call(&["PING"]).await.map(drop),
-                Err(failure) => Err(failure),
-            };
-            let Err(failure) = answered else { return Ok(()) };
+            let Err(failure) = Connection::ping(address, None).await else { return Ok(()) };
             if Instant::now() >= deadline {
                 return Err(failure);
             }

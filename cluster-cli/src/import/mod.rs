@@ -34,6 +34,7 @@ use crate::{
     address::Address,
     args::{Export, Import},
     confirm::confirm,
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     login::Login,
     output::say,
@@ -42,7 +43,6 @@ use crate::{
     selection::Selection,
     survey,
     table::{bytes, counted},
-    tls,
     view::{Member, Role, Shard, View},
     wire::Connection,
     writer::Writer,
@@ -92,22 +92,20 @@ pub async fn export(args: &Export) -> Outcome {
 }
 
 /// Who has which slots where keys are to go. A server without a cluster has them all.
-async fn view_of(address: &Address, login: &Login) -> Outcome<View> {
+async fn view_of(address: &Endpoint, login: &Login) -> Outcome<View> {
     let mut server = Connection::open_as(address, login).await?;
     let facts = facts(&mut server).await?;
     if facts.number("cluster_enabled") != 0 {
-        return Ok(View::read(
-            &server.call(&["CLUSTER", "SHARDS"]).await?,
-            address,
-            tls::is_on_for(login.side),
-        )?);
+        return server.view().await;
     }
     if facts.text("role") == "slave" {
         return Err(Failure::refused(format!("{address} is a replica, which takes no writes")));
     }
     let member = Member {
         id: String::new(),
-        address: address.clone(),
+        cluster: server.identity().cluster.clone(),
+        shard: server.identity().shard.clone(),
+        address: address.address().clone(),
         zone: String::new(),
         role: Role::Leader,
         offset: 0,

@@ -13,9 +13,10 @@ use tokio::sync::Notify;
 use super::changes::Changes;
 use crate::{
     address::Address,
+    endpoint::{Endpoint, Identity},
     failure::{Failure, Outcome},
     login::Login,
-    view::SlotRange,
+    view::{Member, SlotRange, View},
     wire::{Connection, Read},
 };
 
@@ -35,7 +36,7 @@ pub enum Beginning {
 #[derive(Debug)]
 pub struct Source {
     /// Where its servers are, and which of them is followed.
-    members: Vec<Address>,
+    members: Vec<Endpoint>,
     at: Cell<usize>,
     /// Part of a cluster.
     is_of_cluster: bool,
@@ -108,7 +109,7 @@ pub async fn facts(server: &mut Connection) -> Outcome<Facts> {
 }
 
 impl Source {
-    fn new(members: Vec<Address>, login: &Login) -> Source {
+    fn new(members: Vec<Endpoint>, login: &Login) -> Source {
         Source {
             members,
             at: Cell::default(),
@@ -125,7 +126,7 @@ impl Source {
     }
 
     /// The server that was named, or all shards of its cluster.
-    pub async fn find(named: &Address, login: &Login) -> Outcome<Vec<Source>> {
+    pub async fn find(named: &Endpoint, login: &Login) -> Outcome<Vec<Source>> {
         let source = Source::new(vec![named.clone()], login);
         let mut server = source.connect().await?;
         let facts = facts(&mut server).await?;
@@ -133,17 +134,25 @@ impl Source {
             check(named, &facts)?;
             return Ok(vec![source]);
         }
+        // Only Quoris has cluster and shard IDs to verify.
+        let is_quoris = !server.identity().cluster.is_empty();
+        let view = if is_quoris { Some(server.view().await?) } else { None };
+        let identity = |node: String| {
+            let member = view.iter().flat_map(View::members).find(|member| member.id == node);
+            member.map_or(Identity { node, ..Identity::default() }, Member::identity)
+        };
         let reply = server.call(&["CLUSTER", "SLOTS"]).await?;
-        let mut owned: BTreeMap<Vec<Address>, Vec<SlotRange>> = BTreeMap::new();
+        let mut owned: BTreeMap<Vec<Endpoint>, Vec<SlotRange>> = BTreeMap::new();
         for entry in reply.items() {
             let [from, to, members @ ..] = entry.items() else { continue };
             let slot = |reply: &Reply| reply.as_integer().unwrap_or(0) as u16;
             // The master first. Who does not know its own address is where it has answered.
             let members = members.iter().filter_map(|member| {
-                let [host, port, ..] = member.items() else { return None };
+                let [host, port, id, ..] = member.items() else { return None };
                 let host = host.text().filter(|host| !host.is_empty() && host != "?");
                 let host = host.unwrap_or_else(|| named.host.clone());
-                Some(Address::new(host, u16::try_from(port.as_integer()?).ok()?))
+                let address = Address::new(host, u16::try_from(port.as_integer()?).ok()?);
+                Some(Endpoint::member(address, identity(id.text()?)))
             });
             owned.entry(members.collect()).or_default().push((slot(from), slot(to)));
         }
@@ -167,7 +176,7 @@ impl Source {
 
     /// A connection to it.
     pub async fn connect(&self) -> Outcome<Connection> {
-        let server = Connection::open_as(self.address(), &self.login).await?;
+        let server = Connection::open_as(&self.members[self.at.get()], &self.login).await?;
         let mut server = server.with_patience(PATIENCE);
         if self.is_of_cluster {
             // Replicas tell what they have, too.

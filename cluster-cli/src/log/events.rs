@@ -6,12 +6,10 @@ use futures::future::join_all;
 
 use super::merge::{Event, Merge};
 use crate::{
-    address::Address,
     args::Events,
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     output::{tell, try_say},
-    tls,
-    view::View,
     wire::{Connection, Read},
 };
 
@@ -29,7 +27,7 @@ pub async fn run(args: &Events) -> Outcome {
         None => None,
     };
     let mut nodes = Nodes { password, since_ms, all: BTreeMap::new() };
-    nodes.meet(&mut seed, &args.node).await?;
+    nodes.meet(&mut seed).await?;
     let mut merge = Merge::default();
     let mut events = merge.take(nodes.ask().await);
     if since_ms.is_none() {
@@ -64,7 +62,7 @@ pub async fn now_ms(node: &mut Connection) -> Outcome<u64> {
 struct Nodes<'a> {
     password: Option<&'a str>,
     since_ms: Option<u64>,
-    all: BTreeMap<Address, Node>,
+    all: BTreeMap<Endpoint, Node>,
 }
 
 #[derive(Default)]
@@ -78,10 +76,11 @@ struct Node {
 
 impl Nodes<'_> {
     /// Adds those that this node knows.
-    async fn meet(&mut self, node: &mut Connection, address: &Address) -> Outcome {
-        let view = View::read(&node.call(&["CLUSTER", "SHARDS"]).await?, address, tls::is_on())?;
-        for member in view.members() {
-            self.all.entry(member.address.clone()).or_default();
+    async fn meet(&mut self, node: &mut Connection) -> Outcome {
+        for member in node.view().await?.members() {
+            // Replaces the key as well: the address may belong to a new member.
+            let known = self.all.remove(&member.endpoint()).unwrap_or_default();
+            self.all.insert(member.endpoint(), known);
         }
         Ok(())
     }
@@ -92,7 +91,7 @@ impl Nodes<'_> {
         let known =
             known.and_then(|(address, node)| Some((address.clone(), node.connection.take()?)));
         if let Some((address, mut connection)) = known
-            && self.meet(&mut connection, &address).await.is_ok()
+            && self.meet(&mut connection).await.is_ok()
         {
             self.all.entry(address).or_default().connection = Some(connection);
         }
@@ -118,7 +117,7 @@ impl Nodes<'_> {
 impl Node {
     async fn ask(
         &mut self,
-        address: &Address,
+        address: &Endpoint,
         password: Option<&str>,
         since_ms: Option<u64>,
     ) -> Outcome<Vec<Event>> {

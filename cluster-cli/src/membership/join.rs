@@ -78,7 +78,7 @@ fn is_final(failure: &Failure) -> bool {
 
 /// Has the cluster seal an invitation for the node, and gives it that.
 async fn introduce(client: &mut Client, node: &Recruit, invite: &[&str]) -> Outcome {
-    let mut newcomer = Connection::open(&node.address, client.password()).await?;
+    let mut newcomer = Connection::open(&node.endpoint(), client.password()).await?;
     let key = ask_for_key(&mut newcomer).await?;
     let invitation = client.call(&[invite, &["KEY", &key]].concat()).await?;
     take(&mut newcomer, &invitation.text().unwrap_or_default()).await

@@ -11,7 +11,7 @@ use crate::{
     progress::Progress,
     survey::{fields, number},
     view::Member,
-    wire::{Connection, Read},
+    wire::Connection,
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -75,9 +75,7 @@ async fn wait_until_out(client: &mut Client, node: &Member, timeout: Duration) -
 
 /// Whether the node runs, and a group may still need its vote to go on without it.
 async fn is_needed(client: &Client, node: &Member) -> Outcome<bool> {
-    let mut connection = Connection::open(&node.address, client.password()).await?;
-    // Whoever takes its place may have its address.
-    let id = connection.call(&["CLUSTER", "MYID"]).await?.text();
+    let mut connection = Connection::open(&node.endpoint(), client.password()).await?;
     let info = fields(&connection.call(&["CLUSTER", "INFO"]).await?);
-    Ok(id.is_some_and(|id| id == node.id) && number(&info, "cluster_node_released") == Some(0))
+    Ok(number(&info, "cluster_node_released") == Some(0))
 }

@@ -77,6 +77,8 @@ pub async fn add_shard(args: &AddShard) -> Outcome {
 fn planned(nodes: &[Recruit]) -> Shard {
     let member = |(nth, node): (usize, &Recruit)| Member {
         id: node.candidate.id.to_string(),
+        cluster: String::new(),
+        shard: String::new(),
         address: node.address.clone(),
         zone: node.zone.clone(),
         role: if nth == 0 { Role::Leader } else { Role::Follower },

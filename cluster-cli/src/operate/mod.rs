@@ -23,6 +23,7 @@ use crate::{
     },
     client::Client,
     create,
+    endpoint::Endpoint,
     failure::{Code, Failure, Outcome},
     membership,
     output::tell,
@@ -115,7 +116,9 @@ impl Operator<'_> {
 
     /// Looks, and takes the step that is needed most; if there is none, says why.
     async fn turn(&mut self) -> Outcome<Option<Idle>> {
-        let (seats, view) = look(self.args).await?;
+        // Nodes come and go at these addresses, so an identity holds for one step only.
+        let nodes: Vec<Endpoint> = self.args.nodes.iter().cloned().map(Endpoint::seed).collect();
+        let (seats, view) = look(&nodes, self.args.access.password.as_deref()).await?;
         let text = match next_step(&seats, view.as_ref(), self.copies, self.resets) {
             Step::Rest => {
                 self.resets = false;
@@ -125,7 +128,7 @@ impl Operator<'_> {
             Step::Wait(reason) => format!("waiting: {reason}"),
             step => {
                 self.resets |= matches!(step, Step::RemoveShard(_));
-                take(step, &entrance(&seats), self.args).await?;
+                take(step, entrance(&seats, &nodes), &nodes, self.args).await?;
                 return Ok(None);
             }
         };
@@ -137,27 +140,26 @@ impl Operator<'_> {
 }
 
 /// A node that belongs to the cluster.
-fn entrance(seats: &[Seat]) -> Address {
-    let member = seats.iter().find(|seat| matches!(seat.holder, Holder::Member(_)));
-    member.unwrap_or(&seats[0]).address.clone()
+fn entrance<'a>(seats: &[Seat], nodes: &'a [Endpoint]) -> &'a Endpoint {
+    let member = seats.iter().position(|seat| matches!(seat.holder, Holder::Member(_)));
+    &nodes[member.unwrap_or(0)]
 }
 
 /// Who is at each address, and how the cluster is to which the first member belongs.
-async fn look(args: &Operate) -> Outcome<(Vec<Seat>, Option<View>)> {
-    let password = args.access.password.as_deref();
-    let holders = join_all(args.nodes.iter().map(|node| hold(node, password))).await;
+async fn look(nodes: &[Endpoint], password: Option<&str>) -> Outcome<(Vec<Seat>, Option<View>)> {
+    let holders = join_all(nodes.iter().map(|node| hold(node, password))).await;
     let mut seats = Vec::new();
-    for (address, holder) in args.nodes.iter().zip(holders) {
-        seats.push(Seat { address: address.clone(), holder: holder? });
+    for (node, holder) in nodes.iter().zip(holders) {
+        seats.push(Seat { address: node.address().clone(), holder: holder? });
     }
     if !seats.iter().any(|seat| matches!(seat.holder, Holder::Member(_))) {
         return Ok((seats, None));
     }
-    let view = Client::open(&entrance(&seats), password).await?.view().await?;
+    let view = Client::open(entrance(&seats, nodes), password).await?.view().await?;
     Ok((seats, Some(view)))
 }
 
-async fn hold(node: &Address, password: Option<&str>) -> Outcome<Holder> {
+async fn hold(node: &Endpoint, password: Option<&str>) -> Outcome<Holder> {
     let failure = match recruit::ask(node, password).await {
         Ok(found) => return Ok(holder(&found)),
         Err(failure) => failure,
@@ -182,18 +184,21 @@ fn holder(found: &Recruit) -> Holder {
     }
 }
 
-async fn was_removed(node: &Address, password: Option<&str>) -> bool {
+async fn was_removed(node: &Endpoint, password: Option<&str>) -> bool {
     let Ok(mut connection) = Connection::open(node, password).await else { return false };
     let said = connection.call(&["CLUSTER", "SHARDS"]).await;
     said.is_err_and(|failure| failure.to_string().contains("was removed from its cluster"))
 }
 
 /// Empties a removed node, and waits until it is back.
-async fn begin_anew(node: &Address, password: Option<&str>) -> Outcome {
+async fn begin_anew(node: &Endpoint, password: Option<&str>) -> Outcome {
     let mut connection = Connection::open(node, password).await?;
     connection.call_patiently(&["CLUSTER", "RESET"], STEP_WITHIN).await?;
     let deadline = Instant::now() + STEP_WITHIN;
-    while !matches!(hold(node, password).await, Ok(Holder::Empty(_))) {
+    while !matches!(
+        hold(&Endpoint::seed(node.address().clone()), password).await,
+        Ok(Holder::Empty(_))
+    ) {
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!("{node} does not come back; see its log")));
         }
@@ -203,7 +208,12 @@ async fn begin_anew(node: &Address, password: Option<&str>) -> Outcome {
 }
 
 /// Takes a step, by the command that a person would give.
-async fn take(step: Step, node: &Address, args: &Operate) -> Outcome {
+async fn take(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Operate) -> Outcome {
+    let endpoint = |address: &Address| {
+        let found = inspected.iter().find(|node| node.address() == address);
+        found.expect("a step names only inspected nodes").clone()
+    };
+    let endpoints = |addresses: &[Address]| addresses.iter().map(endpoint).collect::<Vec<_>>();
     let access = || Access { password: args.access.password.clone() };
     let consent = || Consent { yes: true, dry_run: false };
     let pace = || Pace {
@@ -217,24 +227,31 @@ async fn take(step: Step, node: &Address, args: &Operate) -> Outcome {
     match step {
         Step::Form(nodes) => {
             let (password, mut progress) = (args.access.password.as_deref(), Progress::new(false));
-            let formed =
-                create::form(&nodes, args.replicas, password, STEP_WITHIN, &mut progress).await;
+            let formed = create::form(
+                &endpoints(&nodes),
+                args.replicas,
+                password,
+                STEP_WITHIN,
+                &mut progress,
+            )
+            .await;
             progress.finish();
             formed.map(drop)
         }
         Step::Reset(node) => {
             tell(format_args!("{node} was removed from its cluster; it begins anew"));
-            begin_anew(&node, args.access.password.as_deref()).await
+            begin_anew(&endpoint(&node), args.access.password.as_deref()).await
         }
         Step::Replace(old, new) => {
+            let new = endpoint(&new);
             membership::replace_node(&ReplaceNode { old, new, timeout: copied, pace: pace() }).await
         }
         Step::Join(nodes) => {
-            let pace = pace();
+            let (nodes, pace) = (endpoints(&nodes), pace());
             membership::add_node(&AddNode { nodes, shard: None, timeout: copied, pace }).await
         }
         Step::AddShard(nodes) => {
-            let pace = pace();
+            let (nodes, pace) = (endpoints(&nodes), pace());
             membership::add_shard(&AddShard { nodes, empty: false, timeout, pace }).await
         }
         Step::RemoveShard(shard) => {

@@ -8,8 +8,8 @@ use tokio::time::sleep;
 
 use super::balance::Costs;
 use crate::{
-    address::Address,
     args::Measure,
+    endpoint::Endpoint,
     failure::{Failure, Outcome},
     view::{SLOT_COUNT, Shard, View},
     wire::{Connection, PATIENCE, Read, is_unknown, refusal},
@@ -47,7 +47,7 @@ async fn numbers(view: &View, password: Option<&str>, field: &str) -> Outcome<Ve
         let leader = shard.leader().ok_or_else(|| {
             Failure::refused("a shard has no leader to ask; see `cluster-cli doctor`")
         })?;
-        Ok((shard, ask(&leader.address, password, shard, field).await?))
+        Ok((shard, ask(&leader.endpoint(), password, shard, field).await?))
     });
     let mut numbers = vec![0; SLOT_COUNT];
     for (shard, told) in try_join_all(asked).await? {
@@ -61,7 +61,7 @@ async fn numbers(view: &View, password: Option<&str>, field: &str) -> Outcome<Ve
 }
 
 async fn ask(
-    leader: &Address,
+    leader: &Endpoint,
     password: Option<&str>,
     shard: &Shard,
     field: &str,

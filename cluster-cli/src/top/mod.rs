@@ -33,12 +33,13 @@ use self::{
 use crate::{
     address::Address,
     args::Top,
+    endpoint::{Endpoint, Identity},
     failure::{Failure, Outcome},
     findings::{judge, worst},
     output::{say, show},
     status::summary_of,
     survey::{Survey, report},
-    view::{Role, Shard},
+    view::{Member, Role, Shard},
 };
 
 /// So much may wait to be drawn; a node that has more to tell waits.
@@ -50,8 +51,8 @@ const SIZE: (u16, u16) = (80, 24);
 /// Runs the command.
 pub async fn run(args: &Top) -> Outcome {
     // Whoever names a node that does not answer learns it now.
-    report(&args.node, args.access.password.as_deref()).await?;
-    let mut watch = Watch::new(args);
+    let seed = report(&args.node, args.access.password.as_deref()).await?;
+    let mut watch = Watch::new(args, seed.identity());
     if args.once || args.output.json || !std::io::stdout().is_terminal() {
         return watch.look_once(args).await;
     }
@@ -86,14 +87,14 @@ struct Watch {
     password: Option<String>,
     model: Model,
     tasks: JoinSet<()>,
-    observed: BTreeMap<Address, AbortHandle>,
+    observed: BTreeMap<Address, (Identity, AbortHandle)>,
     walked: BTreeMap<String, AbortHandle>,
     told: (Sender<Told>, Receiver<Told>),
     walks: (Sender<Found>, Receiver<Found>),
 }
 
 impl Watch {
-    fn new(args: &Top) -> Self {
+    fn new(args: &Top, seed: Identity) -> Self {
         let mut watch = Self {
             every: args.every,
             password: args.access.password.clone(),
@@ -104,15 +105,21 @@ impl Watch {
             told: channel(BACKLOG),
             walks: channel(BACKLOG),
         };
-        watch.observe(&args.node);
+        watch.observe(&args.node, seed);
         watch
     }
 
-    fn observe(&mut self, node: &Address) {
-        if !self.observed.contains_key(node) {
-            let task =
-                observe(node.clone(), self.password.clone(), self.every, self.told.0.clone());
-            self.observed.insert(node.clone(), self.tasks.spawn(task));
+    /// Starts sampling a node, and stops sampling an earlier member at the same address.
+    fn observe(&mut self, address: &Address, identity: Identity) {
+        if self.observed.get(address).is_some_and(|(known, _)| *known == identity) {
+            return;
+        }
+        let node = Endpoint::member(address.clone(), identity.clone());
+        let task = observe(node, self.password.clone(), self.every, self.told.0.clone());
+        let task = self.tasks.spawn(task);
+        if let Some((_, earlier)) = self.observed.insert(address.clone(), (identity, task)) {
+            earlier.abort();
+            self.model.forget(address);
         }
     }
 
@@ -120,8 +127,8 @@ impl Watch {
     fn follow(&mut self, survey: &Survey) {
         let members: BTreeSet<&Address> =
             survey.view.members().map(|member| &member.address).collect();
-        members.iter().for_each(|node| self.observe(node));
-        self.observed.retain(|node, task| {
+        survey.view.members().for_each(|member| self.observe(&member.address, member.identity()));
+        self.observed.retain(|node, (_, task)| {
             let stays = members.contains(node);
             if !stays {
                 task.abort();
@@ -133,7 +140,7 @@ impl Watch {
             let is_walked = self.walked.get(&shard.id).is_some_and(|task| !task.is_finished());
             if let Some(node) = quiet_member(shard, survey).filter(|_| !is_walked) {
                 let (id, password) = (shard.id.clone(), self.password.clone());
-                let walk = walk(id.clone(), node.clone(), password, self.walks.0.clone());
+                let walk = walk(id.clone(), node, password, self.walks.0.clone());
                 // A walk that its node's death has ended begins anew on another.
                 let task = async move { drop(walk.await) };
                 self.walked.insert(id, self.tasks.spawn(task));
@@ -155,7 +162,7 @@ impl Watch {
         while periods < 2 || !self.model.is_settled() {
             tokio::select! {
                 Some(told) = self.told.1.recv() => {
-                    periods += usize::from(told.0 == args.node);
+                    periods += usize::from(told.0 == *args.node);
                     self.take(told);
                 }
                 Some(walk) = self.walks.1.recv() => self.model.take_walk(walk),
@@ -228,7 +235,7 @@ fn press(screen: &mut Screen, key: KeyEvent) -> bool {
 }
 
 /// A node that a walk disturbs least: a follower, if one answers.
-fn quiet_member<'a>(shard: &'a Shard, survey: &Survey) -> Option<&'a Address> {
+fn quiet_member(shard: &Shard, survey: &Survey) -> Option<Endpoint> {
     let answering = shard.members.iter().filter(|member| survey.report(&member.id).is_some());
-    answering.max_by_key(|member| member.role == Role::Follower).map(|member| &member.address)
+    answering.max_by_key(|member| member.role == Role::Follower).map(Member::endpoint)
 }

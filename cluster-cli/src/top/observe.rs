@@ -12,6 +12,7 @@ use tokio::{
 use super::latency::Histogram;
 use crate::{
     address::Address,
+    endpoint::Endpoint,
     failure::Outcome,
     reshard::measure,
     survey::{Report, ask},
@@ -37,7 +38,7 @@ pub type Told = (Address, Result<Sample, String>);
 
 /// Sends a sample in every period.
 pub async fn observe(
-    address: Address,
+    address: Endpoint,
     password: Option<String>,
     every: Duration,
     out: Sender<Told>,
@@ -52,7 +53,7 @@ pub async fn observe(
             connection = None;
             failure.to_string()
         });
-        if out.send((address.clone(), sample)).await.is_err() {
+        if out.send((address.address().clone(), sample)).await.is_err() {
             return;
         }
     }
@@ -60,7 +61,7 @@ pub async fn observe(
 
 async fn take(
     connection: &mut Option<Connection>,
-    address: &Address,
+    address: &Endpoint,
     password: Option<&str>,
 ) -> Outcome<Sample> {
     let node = match connection {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::{sync::mpsc::Sender, time::sleep};
 
 use crate::{
-    address::Address,
+    endpoint::Endpoint,
     failure::Outcome,
     wire::{Connection, PATIENCE, Read},
 };
@@ -47,7 +47,7 @@ pub type Found = (String, Walk);
 /// Walks until nobody listens or the node does not answer any more.
 pub async fn walk(
     shard: String,
-    address: Address,
+    address: Endpoint,
     password: Option<String>,
     out: Sender<Found>,
 ) -> Outcome {

@@ -207,7 +207,7 @@ impl State {
             }
             ["CONFIG", "GET", name] => format!("*2\r\n{}{}", bulk(name), bulk("")),
             ["INFO", ..] => bulk(&format!(
-                "used_memory:1048576\r\nquoris_role:follower\r\nquoris_draining:{}\r\n",
+                "cluster_enabled:1\r\nused_memory:1048576\r\nquoris_role:follower\r\nquoris_draining:{}\r\n",
                 u8::from(self.drained == Some(id))
             )),
             _ => "-ERR unknown command\r\n".into(),
