@@ -13,6 +13,7 @@ EXPOSE 6379 16379
 HEALTHCHECK --interval=2s --timeout=4s --start-period=10s --retries=5 \
     CMD ["/bin/cluster-cli", "ping", "127.0.0.1:6379"]
 ENTRYPOINT ["/bin/quoris-node"]
-# A container's network is private until a port is published. Before publishing
-# one, give --requirepass here instead of switching the protection off.
-CMD ["--port", "6379", "--bind", "0.0.0.0", "--protected-mode", "no", "--dir", "/data"]
+# Protected mode is on: only clients inside the container are served until a password is set.
+# Mount a file with the password and name it in QUORIS_CONF_REQUIREPASS_FILE for the node
+# and in QUORIS_PASSWORD_FILE for the health check.
+CMD ["--port", "6379", "--bind", "0.0.0.0", "--dir", "/data"]

@@ -16,9 +16,8 @@ manifests() {
     cat <<'END'
 # Three pods that form a cluster of one shard, for `kubectl apply` without Helm.
 #
-#   kubectl create secret generic quoris --from-literal=username=default \
-#       --from-literal=password="$(openssl rand -hex 24)" \
-#       --from-literal=cluster-secret="$(openssl rand -hex 32)"
+#   kubectl create secret generic quoris --from-file=password=<(openssl rand -hex 24) \
+#       --from-file=cluster-secret=<(openssl rand -hex 32)
 #   kubectl apply -f deploy/kubernetes.yaml
 #
 # Made from the chart in deploy/helm/quoris by deploy/check.sh --write. For another namespace than `default`,
@@ -70,6 +69,15 @@ helm lint --strict --quiet "$chart" 2>/dev/null
 refuses "multiple of copies" --set pods=4
 refuses "at '/copies'" --set copies=2
 refuses "'podz' not allowed" --set podz=3
+# Secure defaults: a NetworkPolicy, no password in arguments, no admin password for Prometheus.
+monitored=$(render --set monitoring.enabled=true)
+monitor=$(render --set monitoring.enabled=true --show-only templates/monitoring.yaml)
+clients=$(render --show-only templates/services.yaml | sed -n '/component: clients/,$p')
+if ! grep -q '^kind: NetworkPolicy' <<<"$monitored" || grep -q -- --requirepass <<<"$monitored" ||
+    grep -q 'key: password' <<<"$monitor" || grep -q admin <<<"$clients"; then
+    echo "deploy: the chart's defaults are not secure" >&2
+    exit 1
+fi
 # Releases of helm differ in empty lines.
 if ! diff -uB "$plain" <(manifests); then
     echo "deploy: $plain is not what the chart gives: run deploy/check.sh --write" >&2

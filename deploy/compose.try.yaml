@@ -1,8 +1,11 @@
 # One node to try things on, which only this machine can reach. Its data goes with its container.
 #
+#   export QUORIS_PASSWORD=$(openssl rand -hex 24)
 #   deploy/rootfs.sh
 #   docker-compose -f deploy/compose.try.yaml up --build
-#   redis-cli set greeting hello          the dashboard is at http://127.0.0.1:7100
+#   REDISCLI_AUTH=$QUORIS_PASSWORD redis-cli set greeting hello
+#
+# The dashboard is at http://127.0.0.1:7100.
 
 version: "2.4"
 
@@ -13,6 +16,8 @@ services:
     environment:
       QUORIS_CONF_ADMIN_PORT: 7100
       QUORIS_CONF_CLUSTER_ANNOUNCE_IP: 127.0.0.1
+      QUORIS_CONF_REQUIREPASS: ${QUORIS_PASSWORD:?the password for clients}
+      QUORIS_PASSWORD: ${QUORIS_PASSWORD}
     ports:
       - 127.0.0.1:6379:6379
       - 127.0.0.1:7100:7100

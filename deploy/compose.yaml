@@ -1,8 +1,9 @@
 # On one machine: three containers with three nodes each, which form three shards by themselves.
 #
+#   export QUORIS_PASSWORD=$(openssl rand -hex 24)
 #   deploy/rootfs.sh
 #   docker-compose -f deploy/compose.yaml up -d --build
-#   redis-cli -c -h 172.30.77.11 set greeting hello
+#   REDISCLI_AUTH=$QUORIS_PASSWORD redis-cli -c -h 172.30.77.11 set greeting hello
 #
 # The addresses are fixed, so that clients on this machine as well as in the
 # network can follow a redirection. QUORIS_NET chooses another network, by the
@@ -14,7 +15,11 @@ version: "2.4"
 x-node: &node
   image: quoris:latest
   restart: unless-stopped
-  command: [--nodes, "3", --port, "6379", --bind, 0.0.0.0, --protected-mode, "no", --dir, /data]
+  command: [--nodes, "3", --port, "6379", --bind, 0.0.0.0, --dir, /data]
+  environment:
+    QUORIS_CONF_REQUIREPASS: ${QUORIS_PASSWORD:?the password for clients}
+    # For the health check.
+    QUORIS_PASSWORD: ${QUORIS_PASSWORD}
   # Each node hands its leadership over before it stops.
   stop_grace_period: 20s
 
@@ -52,6 +57,8 @@ services:
       - ${QUORIS_NET:-172.30.77}.11:6379
       - ${QUORIS_NET:-172.30.77}.12:6379
       - ${QUORIS_NET:-172.30.77}.13:6379
+    environment:
+      QUORIS_PASSWORD: ${QUORIS_PASSWORD}
     healthcheck:
       disable: true
     networks:

@@ -71,7 +71,7 @@ Description: Redis-compatible cluster that loses no acknowledged write
  A sharded data-structure server for unmodified Redis clients. Each shard agrees
  on its writes by Raft, so that a dead leader is replaced in under a second.
  .
- The service listens to this machine only until a password is set.
+ The service refuses clients from other machines until a password is set.
 END
 echo /etc/quoris/quoris.conf >"$root/DEBIAN/conffiles"
 install -m 755 -t "$root/DEBIAN" deploy/debian/*

@@ -1,12 +1,57 @@
 # Three pods that form a cluster of one shard, for `kubectl apply` without Helm.
 #
-#   kubectl create secret generic quoris --from-literal=username=default \
-#       --from-literal=password="$(openssl rand -hex 24)" \
-#       --from-literal=cluster-secret="$(openssl rand -hex 32)"
+#   kubectl create secret generic quoris --from-file=password=<(openssl rand -hex 24) \
+#       --from-file=cluster-secret=<(openssl rand -hex 32)
 #   kubectl apply -f deploy/kubernetes.yaml
 #
 # Made from the chart in deploy/helm/quoris by deploy/check.sh --write. For another namespace than `default`,
 # change that word in the names of the nodes. To take nodes away, run `cluster-cli remove-shard` first.
+---
+# Source: quoris/templates/networkpolicy.yaml
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: quoris
+  labels:
+    app.kubernetes.io/name: quoris
+    app.kubernetes.io/instance: quoris
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: quoris
+      app.kubernetes.io/instance: quoris
+  policyTypes: [Ingress]
+  ingress:
+    # The bus: only the nodes of this release.
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: quoris
+              app.kubernetes.io/instance: quoris
+      ports:
+        - port: 16379
+    # Client ports: this release's own pods, and the configured clients.
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/instance: quoris
+            matchExpressions:
+              - key: app.kubernetes.io/name
+                operator: In
+                values: [quoris, quoris-operator, quoris-shrink]
+        - podSelector: {}
+      ports:
+        - port: 6379
+    # The admin port. Probes come from the kubelet, which no policy restricts.
+    - from:
+        - namespaceSelector: {}
+          podSelector:
+            matchLabels:
+              app.kubernetes.io/name: prometheus
+      ports:
+        - port: 9121
 ---
 # Source: quoris/templates/disruption.yaml
 apiVersion: policy/v1
@@ -25,7 +70,6 @@ spec:
     matchLabels:
       app.kubernetes.io/name: quoris
       app.kubernetes.io/instance: quoris
-
 ---
 # Source: quoris/templates/config.yaml
 apiVersion: v1
@@ -45,8 +89,8 @@ data:
     admin-port 9121
     dir /data
     maxmemory 1024mb
+    requirepass-file /run/secrets/quoris/password
     cluster-secret-file /run/secrets/quoris/cluster-secret
-
 ---
 # Source: quoris/templates/services.yaml
 apiVersion: v1
@@ -58,6 +102,7 @@ metadata:
     app.kubernetes.io/instance: quoris
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/component: pods
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -95,10 +140,6 @@ spec:
     - name: redis
       port: 6379
       targetPort: redis
-    - name: admin
-      port: 9121
-      targetPort: admin
-
 ---
 # Source: quoris/templates/operator.yaml
 apiVersion: apps/v1
@@ -130,6 +171,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
+        fsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
       containers:
@@ -144,11 +186,8 @@ spec:
             - quoris-1.quoris-pods.default.svc.cluster.local:6379
             - quoris-2.quoris-pods.default.svc.cluster.local:6379
           env:
-            - name: QUORIS_PASSWORD
-              valueFrom:
-                secretKeyRef:
-                  name: quoris
-                  key: password
+            - name: QUORIS_PASSWORD_FILE
+              value: /run/secrets/quoris/password
           resources:
             requests:
               cpu: 10m
@@ -160,7 +199,17 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-
+          volumeMounts:
+            - name: secret
+              mountPath: /run/secrets/quoris
+      volumes:
+        - name: secret
+          secret:
+            secretName: quoris
+            defaultMode: 0440
+            items:
+              - key: password
+                path: password
 ---
 # Source: quoris/templates/statefulset.yaml
 apiVersion: apps/v1
@@ -195,7 +244,7 @@ spec:
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        checksum/config: 3369d94d33349ab7012b6c210a802eec2dc88c303cc963ffc2f4310d6b976504
+        checksum/config: 2485e375fb800c04ff8b61c3cbe927de9a3263e1571ba0ae4de2cf410b6fe1ee
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -231,19 +280,14 @@ spec:
           imagePullPolicy: IfNotPresent
           args:
             - /etc/quoris/quoris.conf
-            - --requirepass
-            - $(QUORIS_PASSWORD)
             # The name stays when the pod comes back under another address.
             - --cluster-announce-ip
             - $(POD_NAME).quoris-pods.default.svc.cluster.local
             - --cluster-zone
             - $(ZONE)
           env:
-            - name: QUORIS_PASSWORD
-              valueFrom:
-                secretKeyRef:
-                  name: quoris
-                  key: password
+            - name: QUORIS_PASSWORD_FILE
+              value: /run/secrets/quoris/password
             - name: POD_NAME
               valueFrom:
                 fieldRef:
@@ -313,6 +357,8 @@ spec:
             items:
               - key: cluster-secret
                 path: cluster-secret
+              - key: password
+                path: password
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:

@@ -75,6 +75,9 @@ say "the cluster serves"
 
 service=quoris.default.svc.cluster.local
 password=$(kubectl get secret quoris --output 'jsonpath={.data.password}' | base64 --decode)
+metrics_password=$(kubectl get secret quoris --output 'jsonpath={.data.metrics-password}' | base64 --decode)
+reply=$(REDISCLI_AUTH=$metrics_password redis-cli -h "$service" --user metrics get key 2>&1) || true
+grep -q NOPERM <<<"$reply" || fail "the metrics user is not restricted: $reply"
 coproc client {
     target/python/bin/python tests/clients/redis_py.py cluster "$service" 6379 "$password" 2>"$complaints"
 }
@@ -87,7 +90,7 @@ if [ -x "$prometheus" ]; then
 global: {scrape_interval: 2s}
 scrape_configs:
   - job_name: quoris
-    basic_auth: {username: default, password: "$password"}
+    basic_auth: {username: metrics, password: "$metrics_password"}
     dns_sd_configs: [{names: [quoris-pods.default.svc.cluster.local], type: A, port: 9121, refresh_interval: 2s}]
 END
     "$prometheus" --config.file "$APART/prometheus.yaml" --storage.tsdb.path "$APART/prometheus" \

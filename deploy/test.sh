@@ -28,6 +28,7 @@ complaints=$(mktemp)
 cleanup() {
     compose down --volumes --timeout 20 >/dev/null 2>&1 || true
     for machine in 1 2 3; do on_machine "$machine" down --volumes --timeout 1 >/dev/null 2>&1 || true; done
+    docker rm --force quoris-test-plain >/dev/null 2>&1 || true
     rm -f "$complaints"
 }
 trap cleanup EXIT
@@ -42,7 +43,7 @@ compose() {
 
 # Addresses of the loopback stand in for real machines.
 on_machine() {
-    project=quoris-test-$1 file=compose.machine.yaml QUORIS_ADDRESS=127.0.77.$1 QUORIS_PASSWORD=secret compose "${@:2}"
+    project=quoris-test-$1 file=compose.machine.yaml QUORIS_ADDRESS=127.0.77.$1 compose "${@:2}"
 }
 
 eventually() {
@@ -55,6 +56,12 @@ eventually() {
 
 cli() {
     deploy/rootfs/system/bin/cluster-cli "$@"
+}
+
+refuses() { # the error that a client without a password must get, and options for redis-cli
+    local reply
+    reply=$(env -u REDISCLI_AUTH redis-cli "${@:2}" ping 2>&1) || true
+    grep -q "$1" <<<"$reply" || fail "expected $1 without a password, got: $reply"
 }
 
 say() {
@@ -104,15 +111,18 @@ client_goes_on() { # asked on a machine that is well
     fail "the client does not go on"
 }
 
-export QUORIS_NET=${QUORIS_NET:-172.30.77}
+export QUORIS_NET=${QUORIS_NET:-172.30.77} QUORIS_PASSWORD=secret REDISCLI_AUTH=secret
 compose build --quiet
 SECONDS=0
 compose up --detach || fail "the containers did not start"
 wait_until_ok "the cluster did not form itself"
 say "the cluster serves"
 cli status "$(address 1):6379"
+refuses NOAUTH -h "$(address 1)"
 
-coproc client { target/python/bin/python tests/clients/redis_py.py cluster "$(address 1)" 6379 2>"$complaints"; }
+coproc client {
+    target/python/bin/python tests/clients/redis_py.py cluster "$(address 1)" 6379 "$QUORIS_PASSWORD" 2>"$complaints"
+}
 exec {told}<&"${client[0]}" {tell}>&"${client[1]}"
 read -r line <&"$told" && [ "$line" = ready ] || fail "the client did not begin"
 
@@ -151,14 +161,20 @@ compose down --volumes --timeout 1
 
 for machine in 1 2 3; do
     on_machine "$machine" up --detach
-    eventually cli ping --password secret "127.0.77.$machine:6379"
+    eventually cli ping "127.0.77.$machine:6379"
 done
 on_machine 1 exec -T nodes cluster-cli create --yes 127.0.77.{1,2,3}:6379
-eventually cli check --password secret 127.0.77.2:6379
+eventually cli check 127.0.77.2:6379
 say "ok, three machines serve"
 
 file=compose.try.yaml
 compose up --detach
 eventually cli ping 127.0.0.1:6379
 eventually curl --fail --silent http://127.0.0.1:7100/readyz
+refuses NOAUTH
 say "ok, a node to try serves"
+
+docker run --detach --rm --name quoris-test-plain quoris:latest >/dev/null
+eventually docker exec quoris-test-plain cluster-cli ping 127.0.0.1:6379
+refuses DENIED -h "$(docker inspect --format '{{.NetworkSettings.Networks.bridge.IPAddress}}' quoris-test-plain)"
+say "ok, the image is in protected mode"

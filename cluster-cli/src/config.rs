@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
+use quoris_config::secrets::mask_arguments;
 use quoris_config::{nearest, table::lookup};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -122,14 +123,28 @@ fn whom(nodes: &[Address], all: usize) -> String {
 
 async fn set(args: &ConfigSet) -> Outcome {
     let pairs = pairs(&args.words)?;
+    let is_secret = |name: &str| lookup(name).is_some_and(|directive| directive.sensitive);
+    let secrets = pairs.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
+    mask_arguments(&secrets.collect::<Vec<_>>());
+    let shown = pairs
+        .iter()
+        .map(|&(name, value)| (name, if is_secret(name) { "(redacted)" } else { value }));
+    let shown: Vec<_> = shown.collect();
     let names: Vec<&str> = pairs.iter().map(|(name, _)| *name).collect();
-    let mut nodes = open(&args.target).await?.into_iter().collect::<Outcome<Vec<Node>>>()?;
+    let mut opened = open(&args.target).await?;
+    // The password is replicated through the topology, so a node that is down receives it later.
+    let is_replicated =
+        !args.rewrite && names.iter().all(|name| name.eq_ignore_ascii_case("requirepass"));
+    if is_replicated && opened.iter().any(Result::is_ok) {
+        opened.retain(|node| node.as_ref().inspect_err(|failure| tell(failure)).is_ok());
+    }
+    let mut nodes = opened.into_iter().collect::<Outcome<Vec<Node>>>()?;
     let mut before = Vec::new();
     for node in &mut nodes {
         before.push(node.values(&names).await?);
     }
     let count = counted(nodes.len() as u64, "node");
-    let told: Vec<String> = pairs.iter().map(|(name, value)| format!("{name} {value}")).collect();
+    let told: Vec<String> = shown.iter().map(|(name, value)| format!("{name} {value}")).collect();
     let told = told.join(", ");
     if args.consent.dry_run {
         say(format_args!("would set {told} on {count}"));
@@ -145,7 +160,7 @@ async fn set(args: &ConfigSet) -> Outcome {
         rewrite(&mut nodes).await?;
     }
     if args.target.output.json {
-        let set: BTreeMap<_, _> = pairs.into_iter().collect();
+        let set: BTreeMap<_, _> = shown.into_iter().collect();
         let nodes: Vec<_> = nodes.iter().map(|node| &node.address).collect();
         say(json!({ "set": set, "nodes": nodes, "rewritten": args.rewrite }));
     } else {

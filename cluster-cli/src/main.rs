@@ -52,6 +52,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use quoris_survey::{address, endpoint, findings, table, view};
+use rustix::fs::Mode;
 
 use crate::{
     args::{Cli, Command},
@@ -61,6 +62,10 @@ use crate::{
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    if !matches!(cli.command, Command::Man { .. }) {
+        // Backups, repaired data directories and temporary dumps all hold data.
+        rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    }
     login::begin(cli.user.as_deref());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

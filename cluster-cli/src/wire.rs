@@ -209,7 +209,7 @@ pub fn refusal(address: &Address, command: &[&str], text: &str) -> Failure {
              QUORIS_USER"
         ))
     } else if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") {
-        let way_out = "give the right one with --password or QUORIS_PASSWORD";
+        let way_out = "give the right one with --password-file or QUORIS_PASSWORD";
         Failure::unreachable(format!("{address} wants a password ({text}); {way_out}"))
     } else if text.starts_with("DENIED") {
         Failure::unreachable(format!(

@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use super::password::{Password, SOURCE, TARGET};
 use super::{Access, Consent, Output};
 use crate::{endpoint::Endpoint, login::Login, selection::Selection};
 
@@ -14,9 +15,8 @@ pub struct OldServer {
     /// The user that the tool is to the old server, if not the default one
     #[arg(long, env = "QUORIS_SOURCE_USER", value_name = "NAME")]
     pub source_user: Option<String>,
-    /// The user's password on the old server
-    #[arg(long, env = "QUORIS_SOURCE_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
-    pub source_password: Option<String>,
+    #[command(flatten)]
+    pub source_password: Password<SOURCE>,
 }
 
 impl OldServer {
@@ -71,9 +71,8 @@ pub struct Export {
     /// The user that the tool is to the Redis or Valkey, if not the default one
     #[arg(long, env = "QUORIS_TARGET_USER", value_name = "NAME")]
     pub target_user: Option<String>,
-    /// The user's password there
-    #[arg(long, env = "QUORIS_TARGET_PASSWORD", hide_env_values = true, value_name = "PASSWORD")]
-    pub target_password: Option<String>,
+    #[command(flatten)]
+    pub target_password: Password<TARGET>,
     #[command(flatten)]
     pub selection: Selection,
     #[command(flatten)]

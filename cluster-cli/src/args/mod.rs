@@ -3,6 +3,7 @@
 mod change;
 mod copy;
 mod look;
+mod password;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -16,6 +17,7 @@ pub use self::change::{
 };
 pub use self::copy::{Compare, Export, Import};
 pub use self::look::{Ask, Target, Top};
+use self::password::{CLUSTER, Password};
 use crate::{endpoint::Endpoint, log::Since, selection::Selection};
 
 const EXIT_CODES: &str = "\
@@ -232,9 +234,8 @@ pub struct Events {
 /// How a node lets us in.
 #[derive(Debug, Args)]
 pub struct Access {
-    /// The user's password on the nodes (requirepass, if it is the default user)
-    #[arg(short = 'a', long, env = "QUORIS_PASSWORD", hide_env_values = true)]
-    pub password: Option<String>,
+    #[command(flatten)]
+    pub password: Password<CLUSTER>,
 }
 
 /// How the result is printed.

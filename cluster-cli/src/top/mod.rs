@@ -97,7 +97,7 @@ impl Watch {
     fn new(args: &Top, seed: Identity) -> Self {
         let mut watch = Self {
             every: args.every,
-            password: args.access.password.clone(),
+            password: args.access.password.as_deref().map(str::to_owned),
             model: Model::default(),
             tasks: JoinSet::new(),
             observed: BTreeMap::new(),

@@ -30,8 +30,9 @@ storage:
 config: ""
 
 auth:
-  # A secret that exists, with `password` for clients and `cluster-secret` for the bus; without one, both are
-  # drawn at random and kept in a secret of the release's name.
+  # An existing Secret with the keys `password` (clients) and `cluster-secret` (the bus), and with
+  # `metrics-password` (without quotes or backslashes) if monitoring is enabled. By default the chart
+  # generates all three and keeps them in a Secret named after the release.
   existingSecret: ""
 
 placement:
@@ -52,6 +53,21 @@ service:
   # Where clients begin; redirections then lead them to the pods.
   type: ClusterIP
   annotations: {}
+
+# Restricts who can connect to the pods. Requires a network plugin that enforces policies.
+networkPolicy:
+  enabled: true
+  # NetworkPolicy peers that can reach the client ports. By default, every pod of the namespace.
+  clients:
+    - podSelector: {}
+  # Further ports for those peers, such as a `tls-port` set in `config`.
+  extraClientPorts: []
+  # Peers that can reach the admin port (metrics and dashboard). `kubectl port-forward` needs no entry.
+  admin:
+    - namespaceSelector: {}
+      podSelector:
+        matchLabels:
+          app.kubernetes.io/name: prometheus
 
 monitoring:
   # For the Prometheus operator: what to ask, and when to raise an alarm.

@@ -21,12 +21,21 @@ const HASTE: Duration = Duration::from_millis(500);
 /// What may be on its way between a node and a client that speaks to it through here.
 const STREAM_BYTES: usize = 64 << 10;
 
+/// Capacity of a node's queue. Far above the number of admin connections, so that a flood of requests
+/// does not fill the queue of a healthy node and fail its readiness probe.
+const QUESTIONS_MAX: usize = 4096;
+
 /// What a node is asked.
 enum Question {
     Metrics {
         /// None for the process itself.
         by: Option<Asker>,
-        answer: oneshot::Sender<Option<Vec<Sample>>>,
+        answer: oneshot::Sender<Result<Vec<Sample>, Denied>>,
+    },
+    AcceptsHost {
+        host: String,
+        user: String,
+        answer: oneshot::Sender<bool>,
     },
     Hindrance {
         answer: oneshot::Sender<Option<&'static str>>,
@@ -45,8 +54,30 @@ enum Question {
 #[derive(Clone, Debug)]
 pub(crate) struct Asker {
     pub(crate) peer: IpAddr,
+    /// The DNS name that the request was addressed to, if any.
+    pub(crate) host: Option<String>,
     /// Name and password, if any were given.
     pub(crate) credentials: Option<(String, String)>,
+}
+
+/// Why a node withholds its metrics.
+pub(crate) enum Denied {
+    Credentials,
+    Host,
+}
+
+impl Asker {
+    fn authorize(&self, gateway: &Gateway) -> Result<(), Denied> {
+        let credentials = self.credentials.as_ref().map(|(user, pass)| (&**user, &**pass));
+        if !gateway.may_watch(self.peer, credentials) {
+            return Err(Denied::Credentials);
+        }
+        let user = credentials.map_or("default", |(user, _)| user);
+        match &self.host {
+            Some(host) if !gateway.accepts_host(host, user) => Err(Denied::Host),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// What is known of a node from outside its thread.
@@ -93,7 +124,7 @@ impl Board {
 
     /// The node on this port, of this id, answers from now on.
     pub fn join(&self, port: u16, id: String) -> Seat {
-        let (sender, questions) = mpsc::channel(8);
+        let (sender, questions) = mpsc::channel(QUESTIONS_MAX);
         self.nodes().insert(port, Some(Present { id, questions: sender }));
         Seat { board: self.clone(), port, questions }
     }
@@ -117,6 +148,15 @@ impl Board {
         Vec::new()
     }
 
+    /// [`Gateway::accepts_host`] on the first running node; `None` if that does not answer.
+    pub(crate) async fn accepts_host(&self, host: &str, user: &str) -> Option<bool> {
+        let node = self.nodes().values().flatten().next().cloned()?;
+        let (answer, answered) = oneshot::channel();
+        let question = Question::AcceptsHost { host: host.into(), user: user.into(), answer };
+        node.questions.try_send(question).ok()?;
+        timeout(PATIENCE, answered).await.ok()?.ok()
+    }
+
     /// A connection to a node of this process, for a client at `peer`. None if it does not run or has
     /// too much to do.
     pub(crate) fn connect(&self, id: &str, peer: SocketAddr) -> Option<DuplexStream> {
@@ -125,12 +165,12 @@ impl Board {
         node.questions.try_send(Question::Client { stream, peer }).ok().map(|()| ours)
     }
 
-    /// The metrics of every node; nothing in place of those of a node that says that this asker may
+    /// The metrics of every node; an error in place of those of a node that says that this asker may
     /// not see them. Nobody in particular is the process itself.
     pub(crate) async fn metrics(
         &self,
         by: Option<&Asker>,
-    ) -> Vec<(u16, Told<Option<Vec<Sample>>>)> {
+    ) -> Vec<(u16, Told<Result<Vec<Sample>, Denied>>)> {
         self.ask(|answer| Question::Metrics { by: by.cloned(), answer }).await
     }
 
@@ -175,12 +215,13 @@ impl Seat {
             // Who has asked may have lost patience.
             match question {
                 Question::Metrics { by, answer } => {
-                    let may = by.is_none_or(|by| {
-                        let credentials = by.credentials.as_ref();
-                        let credentials = credentials.map(|(user, pass)| (&**user, &**pass));
-                        gateway.may_watch(by.peer, credentials)
-                    });
-                    let _ = answer.send(may.then(|| gateway.metrics()));
+                    if !answer.is_closed() {
+                        let authorized = by.map_or(Ok(()), |by| by.authorize(&gateway));
+                        let _ = answer.send(authorized.map(|()| gateway.metrics()));
+                    }
+                }
+                Question::AcceptsHost { host, user, answer } => {
+                    let _ = answer.send(gateway.accepts_host(&host, &user));
                 }
                 Question::Hindrance { answer } => {
                     let _ = answer.send(gateway.hindrance());

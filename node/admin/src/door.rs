@@ -34,10 +34,12 @@ use quoris_survey::job::{self, STATUS};
 use quoris_survey::survey::{Report, Survey};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::board::Board;
+use crate::guard;
 use crate::json::Json;
 use crate::speak::{Command, Credentials, Silence, converse};
 
@@ -61,6 +63,8 @@ pub(crate) struct Door {
     board: Board,
     secret: Secret,
     sessions: Mutex<BTreeMap<String, Session>>,
+    /// Limits the TCP connections to other nodes.
+    outbound: Semaphore,
 }
 
 struct Session {
@@ -104,8 +108,8 @@ fn as_json<S: Serializer>(replies: &Vec<Reply>, serializer: S) -> Result<S::Ok, 
 }
 
 impl Door {
-    pub(crate) fn new(board: Board, secret: Secret) -> Self {
-        Door { board, secret, sessions: Mutex::default() }
+    pub(crate) fn new(board: Board, secret: Secret, outbound: usize) -> Self {
+        Door { board, secret, sessions: Mutex::default(), outbound: Semaphore::new(outbound) }
     }
 
     fn sessions(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Session>> {
@@ -113,15 +117,13 @@ impl Door {
     }
 
     /// Lets somebody in whom a node lets in.
-    pub(crate) async fn login(&self, body: &[u8], peer: SocketAddr, by_name: bool) -> Answer {
+    pub(crate) async fn login(&self, body: &[u8], peer: SocketAddr, host: Option<&str>) -> Answer {
         let Ok(Login { user, password }) = serde_json::from_slice(body) else { return malformed() };
         let user = user.filter(|user| !user.is_empty());
         let credentials =
             password.map(|password| (user.unwrap_or_else(|| "default".to_owned()), password));
-        if credentials.is_none() && by_name {
-            let text =
-                "without a password, this page is served by IP address and as localhost only";
-            return problem(StatusCode::FORBIDDEN, text);
+        if let Err(refusal) = self.check_host(host, user_name(&credentials)).await {
+            return refusal;
         }
         let who = vec![vec!["ACL".to_owned(), "WHOAMI".to_owned()]];
         let me = match self.say_here(&credentials, peer, &who, PATIENCE_MS).await {
@@ -143,6 +145,21 @@ impl Door {
     pub(crate) fn logout(&self, session: &str) -> Answer {
         self.sessions().remove(session);
         written(&())
+    }
+
+    /// The user name of a valid session.
+    pub(crate) fn user_of(&self, session: &str) -> Option<String> {
+        self.holder(session).map(|credentials| user_name(&credentials).to_owned())
+    }
+
+    /// The DNS rebinding check for a request that was addressed to the name `host`.
+    pub(crate) async fn check_host(&self, host: Option<&str>, user: &str) -> Result<(), Answer> {
+        let Some(host) = host else { return Ok(()) };
+        match self.board.accepts_host(host, user).await {
+            Some(true) => Ok(()),
+            Some(false) => Err(problem(StatusCode::FORBIDDEN, guard::HOST_DENIED)),
+            None => Err(problem(StatusCode::SERVICE_UNAVAILABLE, "This node does not answer.")),
+        }
     }
 
     /// Whose session it is; nothing if it is over.
@@ -300,6 +317,8 @@ impl Door {
             let address = member.address.as_deref();
             let address =
                 address.ok_or("it serves clients by TLS only, and has to be asked itself")?;
+            let permit = timeout(patience, self.outbound.acquire()).await;
+            let _permit = permit.map_err(|_| "too many concurrent dashboard requests")?;
             let connected = timeout(CONNECT, Tcp.connect(address)).await;
             let stream = connected.map_err(|_| "it does not answer")?;
             let stream = stream.map_err(|error| format!("it cannot be reached: {error}"))?;
@@ -335,6 +354,10 @@ fn report(replies: &[Reply], member: Option<&Member>, asked: Instant) -> Result<
     let address = address.unwrap_or_else(|| Address::new("127.0.0.1", 0));
     let report = Report::read(replies, &address, false, asked);
     report.map_err(|unreadable| unreadable.to_string())
+}
+
+fn user_name(credentials: &Credentials) -> &str {
+    credentials.as_ref().map_or("default", |(user, _)| user)
 }
 
 fn written(value: &(impl Serialize + ?Sized)) -> Answer {

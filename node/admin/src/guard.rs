@@ -2,8 +2,8 @@
 //!
 //! Another site's page can have a browser send requests here. What it cannot do is to send JSON without
 //! asking first, which nobody here answers, or to hide where it comes from. It can make its own name lead
-//! here (DNS rebinding): then it can log in only where no password is needed, and that is refused to
-//! whoever comes by a name.
+//! here (DNS rebinding), so a request addressed to a DNS name is checked on every route that acts as a
+//! user: see [`Gateway::accepts_host`](quoris_gateway::Gateway::accepts_host).
 
 use std::net::IpAddr;
 
@@ -12,6 +12,10 @@ use hyper::header::{AsHeaderName, CONTENT_TYPE, HOST, ORIGIN};
 
 /// The header of the page's session.
 pub(crate) const SESSION: &str = "quoris-session";
+
+/// Explains a refusal by the DNS rebinding check.
+pub(crate) const HOST_DENIED: &str = "without a password, this port must be addressed by IP address, \
+                                      as localhost or by cluster-announce-hostname";
 
 fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| value.to_str().ok())
@@ -23,23 +27,29 @@ pub(crate) fn is_foreign(headers: &HeaderMap) -> bool {
         kind.split(';').next().is_some_and(|it| it.trim() == "application/json")
     });
     let site = text(headers, "sec-fetch-site").unwrap_or("same-origin");
-    let is_ours = text(headers, ORIGIN).is_none_or(|origin| {
-        let (_, authority) = origin.split_once("://").unwrap_or_default();
-        text(headers, HOST).is_some_and(|host| host.eq_ignore_ascii_case(authority))
-    });
-    !is_json || site != "same-origin" || !is_ours
+    !is_json || site != "same-origin" || is_cross_origin(headers)
 }
 
-/// Whether the browser was led here by a name that may belong to anybody.
-pub(crate) fn came_by_name(headers: &HeaderMap) -> bool {
-    let Some(host) = text(headers, HOST) else { return true };
+/// Whether the request has an `Origin` header that does not match its `Host` header.
+pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
+    headers.get(ORIGIN).is_some_and(|origin| {
+        let (_, authority) =
+            origin.to_str().unwrap_or_default().split_once("://").unwrap_or_default();
+        !text(headers, HOST).is_some_and(|host| host.eq_ignore_ascii_case(authority))
+    })
+}
+
+/// The DNS name in the `Host` header, without the port. `None` for an IP address and for `localhost`,
+/// which no web site can rebind; empty if the header is missing.
+pub(crate) fn dns_name(headers: &HeaderMap) -> Option<&str> {
+    let host = text(headers, HOST).unwrap_or_default();
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
     let name = match host.rsplit_once(':') {
         Some((name, port)) if is_port(port) && !name.ends_with(':') => name,
         _ => host,
     };
     let address = name.trim_start_matches('[').trim_end_matches(']');
-    !name.eq_ignore_ascii_case("localhost") && address.parse::<IpAddr>().is_err()
+    (!name.eq_ignore_ascii_case("localhost") && address.parse::<IpAddr>().is_err()).then_some(name)
 }
 
 #[cfg(test)]
@@ -85,13 +95,13 @@ mod tests {
         for host in
             ["127.0.0.1", "127.0.0.1:9121", "[::1]:9121", "[::1]", "localhost", "LocalHost:1"]
         {
-            assert!(!came_by_name(&headers(&[("host", host)])), "{host}");
+            assert!(dns_name(&headers(&[("host", host)])).is_none(), "{host}");
         }
         for host in
             ["evil.example", "evil.example:9121", "127.0.0.1.evil.example", "localhost.evil", ""]
         {
-            assert!(came_by_name(&headers(&[("host", host)])), "{host}");
+            assert!(dns_name(&headers(&[("host", host)])).is_some(), "{host}");
         }
-        assert!(came_by_name(&HeaderMap::new()));
+        assert!(dns_name(&HeaderMap::new()).is_some());
     }
 }

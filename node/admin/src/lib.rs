@@ -15,6 +15,7 @@
 //! To those who would rather be told than ask, [`telemetry`] sends the same metrics, with logs and traces.
 
 mod board;
+mod connections;
 mod door;
 mod exposition;
 mod guard;

@@ -21,20 +21,23 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quoris_consensus::{Tcp, Transport as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::board::{Asker, Board, Told};
+use crate::board::{Asker, Board, Denied, Told};
+use crate::connections::{Connection, Connections};
 use crate::door::{Answer, Door, Secret, problem};
 use crate::{exposition, guard, page};
 
-/// Connections at a time. Who watches needs few; the others wait.
-const CONNECTIONS: usize = 64;
+/// Limit on a connection's lifetime: the longest dashboard command, and time to read its reply.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(90);
+const HEADER_BYTES_MAX: usize = 32 << 10;
 /// How long the head of a request may take.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the rest of one may take, and how long it may be.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// Limit on the body of a request without a session.
+const LOGIN_BYTES_MAX: usize = 32 << 10;
 /// How long to wait after the system had no room for a connection.
 const REST: Duration = Duration::from_millis(100);
 
@@ -46,10 +49,12 @@ type Reply = Response<Full<Bytes>>;
 struct Desk {
     board: Board,
     door: Arc<Door>,
+    connections: Arc<Connections>,
 }
 
 /// Serves from a thread of its own until the process ends, on addresses of which some may be missing.
-/// Returns those that it listens on.
+/// Returns those that it listens on. Inbound and outbound connections together use at most `descriptors`
+/// file descriptors.
 ///
 /// # Errors
 /// If an address that must not be missing cannot be listened on.
@@ -58,6 +63,7 @@ pub fn serve(
     addresses: &[(IpAddr, bool)],
     port: u16,
     board: &Board,
+    descriptors: usize,
     secret: Secret,
 ) -> io::Result<Vec<SocketAddr>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -70,55 +76,74 @@ pub fn serve(
         }
     }
     let bound = listeners.iter().map(TcpListener::local_addr).collect();
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
-    let desk =
-        Arc::new(Desk { board: board.clone(), door: Arc::new(Door::new(board.clone(), secret)) });
+    let outbound = (descriptors / 3).max(1);
+    let desk = Arc::new(Desk {
+        board: board.clone(),
+        door: Arc::new(Door::new(board.clone(), secret, outbound)),
+        connections: Connections::new(descriptors.saturating_sub(outbound)),
+    });
     for listener in listeners {
-        runtime.spawn(accept(listener, Arc::clone(&desk), Arc::clone(&places)));
+        runtime.spawn(accept(listener, Arc::clone(&desk)));
     }
     let thread = std::thread::Builder::new().name("admin".to_owned());
     thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
     bound
 }
 
-async fn accept(mut listener: TcpListener, desk: Arc<Desk>, places: Arc<Semaphore>) {
+async fn accept(mut listener: TcpListener, desk: Arc<Desk>) {
     loop {
-        let place = Arc::clone(&places).acquire_owned().await.expect("it is never closed");
         let Ok((stream, peer)) = Tcp::accept(&mut listener).await else {
             tokio::time::sleep(REST).await;
             continue;
         };
-        let desk = Arc::clone(&desk);
+        let (connection, desk) = (desk.connections.admit(peer.ip()), Arc::clone(&desk));
         tokio::spawn(async move {
-            talk(stream, peer, &desk).await;
-            drop(place);
+            tokio::select! {
+                _ = timeout(CONNECTION_TIMEOUT, talk(stream, peer, &connection, &desk)) => {}
+                () = connection.evicted() => {}
+            }
         });
+        // Let an evicted connection release its descriptor, and serve requests that have arrived.
+        tokio::task::yield_now().await;
     }
 }
 
-async fn talk(stream: TcpStream, peer: SocketAddr, desk: &Desk) {
-    let service =
-        service_fn(async |request| Ok::<_, Infallible>(answer(request, peer, desk).await));
-    let connection = http1::Builder::new()
+/// Serves one request. Without keep-alive, no peer can hold a connection beyond the timeouts.
+async fn talk(stream: TcpStream, peer: SocketAddr, connection: &Connection, desk: &Desk) {
+    let service = service_fn(async |request| {
+        Ok::<_, Infallible>(answer(request, peer, connection, desk).await)
+    });
+    let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = connection.await {
+    if let Err(error) = served.await {
         tracing::debug!("{peer} at the admin port: {error}");
     }
 }
 
-async fn answer(request: Request<Incoming>, peer: SocketAddr, desk: &Desk) -> Reply {
+async fn answer(
+    request: Request<Incoming>,
+    peer: SocketAddr,
+    connection: &Connection,
+    desk: &Desk,
+) -> Reply {
     let is_get = matches!(*request.method(), Method::GET | Method::HEAD);
     match request.uri().path() {
         path if path.starts_with("/api/") && request.method() == Method::POST => {
-            let (status, json) = act(request, peer, &desk.door).await;
+            let (status, json) = act(request, peer, connection, &desk.door).await;
             reply(status, "application/json", json)
         }
         _ if !is_get => reply(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "only GET is known here\n"),
+        _ if guard::is_cross_origin(request.headers()) => {
+            reply(StatusCode::FORBIDDEN, PLAIN, "cross-origin requests are not allowed\n")
+        }
         "/metrics" => {
             let credentials = credentials(&request);
-            metrics(&desk.board, &Asker { peer: peer.ip(), credentials }).await
+            let host = guard::dns_name(request.headers()).map(str::to_owned);
+            metrics(&desk.board, &Asker { peer: peer.ip(), host, credentials }).await
         }
         "/healthz" => reply(StatusCode::OK, PLAIN, "ok\n"),
         "/readyz" => readiness(&desk.board).await,
@@ -130,20 +155,34 @@ async fn answer(request: Request<Incoming>, peer: SocketAddr, desk: &Desk) -> Re
 }
 
 /// What the dashboard asks for.
-async fn act(request: Request<Incoming>, peer: SocketAddr, door: &Arc<Door>) -> Answer {
+async fn act(
+    request: Request<Incoming>,
+    peer: SocketAddr,
+    connection: &Connection,
+    door: &Arc<Door>,
+) -> Answer {
     if guard::is_foreign(request.headers()) {
         return problem(StatusCode::FORBIDDEN, "only this server's own page may ask that");
     }
     let (head, body) = request.into_parts();
     let session = head.headers.get(guard::SESSION).and_then(|value| value.to_str().ok());
     let session = session.unwrap_or_default();
-    let body = timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+    let (host, user) = (guard::dns_name(&head.headers), door.user_of(session));
+    let mut body_bytes_max = LOGIN_BYTES_MAX;
+    if let Some(user) = user {
+        if let Err(refusal) = door.check_host(host, &user).await {
+            return refusal;
+        }
+        connection.promote().await;
+        body_bytes_max = BODY_BYTES_MAX;
+    }
+    let body = timeout(BODY_TIMEOUT, Limited::new(body, body_bytes_max).collect()).await;
     let Ok(Ok(body)) = body else {
         return problem(StatusCode::BAD_REQUEST, "the request is too long or breaks off");
     };
     let body = body.to_bytes();
     match head.uri.path() {
-        "/api/login" => door.login(&body, peer, guard::came_by_name(&head.headers)).await,
+        "/api/login" => door.login(&body, peer, host).await,
         "/api/logout" => door.logout(session),
         "/api/run" => door.run(session, &body, peer).await,
         "/api/survey" => door.survey(session, peer).await,
@@ -156,8 +195,11 @@ async fn metrics(board: &Board, by: &Asker) -> Reply {
     let mut nodes = Vec::new();
     for (port, told) in board.metrics(Some(by)).await {
         match told {
-            Told::Answer(Some(samples)) => nodes.push((port, samples)),
-            Told::Answer(None) => return stranger(),
+            Told::Answer(Ok(samples)) => nodes.push((port, samples)),
+            Told::Answer(Err(Denied::Credentials)) => return stranger(),
+            Told::Answer(Err(Denied::Host)) => {
+                return reply(StatusCode::FORBIDDEN, PLAIN, format!("{}\n", guard::HOST_DENIED));
+            }
             // Its curves have a gap, and `redis_up` no value: that raises the alarm.
             Told::Absent | Told::Silent => {}
         }

@@ -187,7 +187,7 @@ impl Cluster {
         let last_local = formation::last_local_address(&*meta)?;
         let removal = Removal::known(formation::was_removed(&*meta)?);
         addresses.record(&topology);
-        let versions = Versions::new(engine_version);
+        let versions = Versions::load(engine_version, &*meta)?;
         versions.judge(formation.me(), &topology);
         Ok(Rc::new(Self {
             formation,

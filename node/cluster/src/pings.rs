@@ -43,6 +43,9 @@ struct News {
     /// The newest revision of the engine's behaviour that it knows.
     #[serde(default = "oldest")]
     engine_version: u32,
+    /// The same for the other members of its shard, as far as it knows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    shard_versions: Vec<(NodeId, u32)>,
     /// The number of the users that it has.
     #[serde(default)]
     users: u64,
@@ -192,6 +195,7 @@ impl Cluster {
             leads,
             voters,
             engine_version,
+            shard_versions: self.shard_versions(),
             users,
             verified,
             removed,
@@ -214,6 +218,7 @@ impl Cluster {
             leads,
             voters,
             engine_version,
+            shard_versions,
             users,
             verified,
             removed,
@@ -237,6 +242,7 @@ impl Cluster {
             self.voters.borrow_mut().insert(shard, voters);
         }
         if shard == Some(self.formation.shard().id) {
+            self.learn_relayed_versions(shard_versions);
             self.hear_report(node.raft_id(), verified);
             if is_followed {
                 self.hear_followed();

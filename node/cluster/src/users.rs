@@ -1,4 +1,4 @@
-//! Changes of users: whether there may be any, and who has heard of one.
+//! Tracks which nodes have received a change of users.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,18 +11,10 @@ use tokio::time::{Instant, sleep};
 use super::Cluster;
 use super::pings::ping;
 
-/// Nodes know entries about users from this revision on; an older one would stop at them.
-const SINCE_VERSION: u32 = 4;
 /// Between two questions to a node that has yet to hear of a change.
 const PAUSE: Duration = Duration::from_millis(5);
 
 impl Cluster {
-    /// Whether every node of the cluster understands a change of users, or would have stopped at an
-    /// earlier one.
-    pub fn knows_users(&self) -> bool {
-        self.topology().user_version() > 0 || self.all_know(SINCE_VERSION)
-    }
-
     /// Waits until all nodes that answer have the users of this number, or until `deadline`.
     pub async fn spread_users(self: &Rc<Self>, version: u64, deadline: Instant) {
         loop {

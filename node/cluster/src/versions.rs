@@ -2,16 +2,23 @@
 //!
 //! Members say in their pings what they know. One that has not been heard counts for the oldest
 //! there is, so that a node which was away while others were upgraded can still follow the log.
+//!
+//! What was heard is stored in the metadata and relayed in pings. A member that is down therefore does
+//! not disable features on a node that has restarted, or has joined, in the meantime.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use quoris_storage::{Meta, MetaError};
 use quoris_topology::{NodeId, Topology};
 
 use super::Cluster;
 
 /// What the first release stamped its entries with, and members that do not say.
 pub(super) const OLDEST: u32 = 1;
+
+/// Metadata key of the revisions heard, a JSON list of `[node ID, revision]` pairs.
+const HEARD: &[u8] = b"cluster/versions";
 
 /// What the nodes of the cluster know.
 pub(super) struct Versions {
@@ -27,6 +34,21 @@ impl Versions {
         Self { newest, heard: RefCell::default(), agreed: Cell::new(OLDEST) }
     }
 
+    /// Like [`Versions::new`], with the revisions heard before the last restart.
+    pub(super) fn load(newest: u32, meta: &dyn Meta) -> Result<Self, MetaError> {
+        let stored: Option<Vec<(NodeId, u32)>> =
+            meta.get(HEARD)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let versions = Self::new(newest);
+        versions.heard.borrow_mut().extend(stored.unwrap_or_default());
+        Ok(versions)
+    }
+
+    /// Not synced: a lost update is repaired by the next ping.
+    fn store(&self, meta: &dyn Meta) -> Result<(), MetaError> {
+        let heard: Vec<_> = self.heard.borrow().clone().into_iter().collect();
+        meta.put(HEARD, &serde_json::to_vec(&heard).expect("pairs serialize as JSON"))
+    }
+
     /// What this node tells the others.
     pub(super) fn newest(&self) -> u32 {
         self.newest
@@ -35,13 +57,6 @@ impl Versions {
     /// A node has said what it knows. True if that is news.
     pub(super) fn hear(&self, node: NodeId, version: u32) -> bool {
         self.heard.borrow_mut().insert(node, version) != Some(version)
-    }
-
-    /// Whether all nodes of the cluster know a revision.
-    pub(super) fn is_known_to_all(&self, version: u32, me: NodeId, topology: &Topology) -> bool {
-        let heard = self.heard.borrow();
-        let knows = |id: NodeId| heard.get(&id).is_some_and(|known| *known >= version);
-        self.newest >= version && topology.nodes().all(|node| node.id == me || knows(node.id))
     }
 
     /// Works out anew what all members of this node's shard know.
@@ -65,15 +80,30 @@ impl Cluster {
         self.versions.newest()
     }
 
-    /// Whether all nodes of the cluster have said that they know a revision.
-    pub fn all_know(&self, version: u32) -> bool {
-        self.versions.is_known_to_all(version, self.formation.me(), &self.topology())
+    /// The revisions of the other members of this node's shard, as far as they are known.
+    pub(super) fn shard_versions(&self) -> Vec<(NodeId, u32)> {
+        let (topology, shard) = (self.topology(), self.formation.shard().id);
+        let is_member = |id: NodeId| topology.node(id).is_some_and(|node| node.shard == shard);
+        let heard = self.versions.heard.borrow();
+        heard.iter().map(|(id, version)| (*id, *version)).filter(|(id, _)| is_member(*id)).collect()
+    }
+
+    /// Takes in what a peer knows about members that this node has never heard from.
+    pub(super) fn learn_relayed_versions(&self, versions: Vec<(NodeId, u32)>) {
+        for (node, version) in versions {
+            if node != self.formation.me() && !self.versions.heard.borrow().contains_key(&node) {
+                self.learn_version(node, version);
+            }
+        }
     }
 
     /// Takes in which revision a node knows.
     pub(super) fn learn_version(&self, node: NodeId, version: u32) {
         if self.versions.hear(node, version) {
             self.versions.judge(self.formation.me(), &self.topology());
+            if let Err(error) = self.versions.store(&*self.meta) {
+                tracing::warn!(%error, "failed to store the engine revisions of peers");
+            }
         }
     }
 }
@@ -94,15 +124,11 @@ mod tests {
             versions.agreed.get()
         };
         assert_eq!(agreed(), OLDEST);
-        assert!(!versions.is_known_to_all(NEWEST, me, &topology));
         for node in [2, 3] {
             assert!(versions.hear(fixture::node(node), NEWEST + 1));
         }
         assert_eq!(agreed(), NEWEST, "not what this release does not know itself");
-        assert!(versions.is_known_to_all(NEWEST, me, &topology));
-        assert!(!versions.is_known_to_all(NEWEST + 1, me, &topology), "it does not itself");
         assert!(versions.hear(fixture::node(3), OLDEST));
-        assert!(!versions.is_known_to_all(NEWEST, me, &topology));
         assert_eq!(agreed(), OLDEST);
     }
 }

@@ -9,6 +9,7 @@ use super::choices::{
     AppendFsync, BusEncryption, CertificateDemand, EndpointType, LogFormat, LogLevel,
     MaxMemoryPolicy, Permission,
 };
+use super::secrets::FROM_FILE;
 use super::table::index_of;
 use super::{BufferLimits, Config, KeyspaceEvents, Value};
 
@@ -45,6 +46,8 @@ getters! {
     tcp_keepalive -> Option<Duration> = number("tcp-keepalive") => seconds;
     /// `None` lets clients idle for ever.
     timeout -> Option<Duration> = number("timeout") => seconds;
+    /// `None` for no limit.
+    authentication_timeout -> Option<Duration> = number("authentication-timeout") => seconds;
     protected_mode -> bool = flag("protected-mode");
     requirepass -> Option<&str> = text("requirepass") => non_empty;
     aclfile -> Option<&Path> = text("aclfile") => path;
@@ -209,6 +212,12 @@ impl Config {
             0 => self.bus_port(),
             port => port,
         }
+    }
+
+    /// The file that the secret directive at `index` is read from, if any.
+    pub(super) fn secret_file(&self, index: usize) -> Option<&Path> {
+        let (_, file) = FROM_FILE.into_iter().find(|(secret, _)| *secret == index)?;
+        path(text(&self.values[file]))
     }
 
     pub(super) fn set_directory(&mut self, directory: &Path) {

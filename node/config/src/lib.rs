@@ -29,6 +29,7 @@ mod keyspace_events;
 mod load;
 pub mod reference;
 mod rewrite;
+pub mod secrets;
 mod set;
 mod suggest;
 pub mod table;

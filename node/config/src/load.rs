@@ -13,7 +13,7 @@ use quoris_resp::split_words;
 use super::directive::{Effect, Kind};
 use super::error::{ConfigError, Place};
 use super::table::{self, DIRECTIVES};
-use super::{Config, get, suggest};
+use super::{Config, Value, get, secrets, suggest};
 
 /// How deep files may include each other.
 const INCLUDE_DEPTH_MAX: usize = 16;
@@ -176,7 +176,7 @@ impl Loader {
         let current = &self.config.values[index];
         let accumulates = matches!(directive.kind, Kind::Words { accumulates: true, .. });
         let value = match (current, accumulates && self.begun[index] && words != [""]) {
-            (super::Value::Words(earlier), true) => {
+            (Value::Words(earlier), true) => {
                 let words: Vec<&str> =
                     earlier.iter().map(String::as_str).chain(words.iter().copied()).collect();
                 directive.parse(&words, current)
@@ -195,7 +195,27 @@ impl Loader {
         Ok(index)
     }
 
+    /// Sets each secret directive whose `-file` directive is given.
+    fn read_secret_files(&mut self) -> Result<(), ConfigError> {
+        for (secret, file) in secrets::FROM_FILE {
+            let (Some(place), Some(path)) = (&self.places[file], self.config.secret_file(secret))
+            else {
+                continue;
+            };
+            let (name, file_name) = (DIRECTIVES[secret].name, DIRECTIVES[file].name);
+            if self.config.values[secret] != DIRECTIVES[secret].default_value() {
+                return fail(place.clone(), format!("{file_name}: {name} is also set; remove one"));
+            }
+            let password = secrets::read_password(path).or_else(|error| {
+                fail(place.clone(), format!("{file_name} {}: {error}", path.display()))
+            })?;
+            self.config.values[secret] = Value::Text(password);
+        }
+        Ok(())
+    }
+
     fn finish(mut self) -> Result<Config, ConfigError> {
+        self.read_secret_files()?;
         for (index, place) in self.places.iter().enumerate() {
             let directive = &DIRECTIVES[index];
             let is_default = self.config.values[index] == directive.default_value();

@@ -7,6 +7,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::directive::{Directive, Kind};
@@ -38,6 +39,10 @@ impl Config {
         let mut lines: Vec<Line> = old.lines().map(Line::read).collect();
         let mut appended = Vec::new();
         for (index, directive) in DIRECTIVES.iter().enumerate() {
+            if self.secret_file(index).is_some() {
+                // The secret stays in its own file.
+                continue;
+            }
             let mut wanted = self.lines_of(index).into_iter();
             let is_mentioned = lines.iter().any(|line| line.directive == Some(index));
             for line in lines.iter_mut().filter(|line| line.directive == Some(index)) {
@@ -149,8 +154,7 @@ pub(super) fn replace_file(path: &Path, place: u16, content: &[u8]) -> io::Resul
     // A link stays a link: what it leads to is replaced.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     let temporary = temporary_name(&path, place);
-    let written =
-        write_new(&temporary, &path, content).and_then(|()| fs::rename(&temporary, &path));
+    let written = write_new(&temporary, content).and_then(|()| fs::rename(&temporary, &path));
     if let Err(error) = written {
         // The old file is still there, which is what matters.
         let _ = fs::remove_file(&temporary);
@@ -168,12 +172,11 @@ fn temporary_name(path: &Path, place: u16) -> PathBuf {
     name.into()
 }
 
-fn write_new(temporary: &Path, old: &Path, content: &[u8]) -> io::Result<()> {
-    let mut file = File::create(temporary)?;
-    if let Ok(metadata) = fs::metadata(old) {
-        // There may be a password in it: who could not read the old file cannot read the new one.
-        file.set_permissions(metadata.permissions())?;
-    }
+fn write_new(temporary: &Path, content: &[u8]) -> io::Result<()> {
+    // A crash may have left one behind, with any mode.
+    let _ = fs::remove_file(temporary);
+    // The content may include passwords or their hashes.
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(temporary)?;
     file.write_all(content)?;
     file.sync_all()
 }

@@ -5,6 +5,8 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -36,12 +38,32 @@ const BACKLOG: i32 = 1024;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tcp;
 
+/// See [`Tcp::reserve_descriptors_from`]. Global because the descriptor table belongs to the process.
+static FIRST_RESERVED: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+impl Tcp {
+    /// Reserves the descriptor numbers from `first` up to the process's limit for files.
+    ///
+    /// The kernel always assigns the lowest free number, so a connection gets a reserved one only when
+    /// all others are in use. Such a connection is closed at once, whatever its kind or direction.
+    pub fn reserve_descriptors_from(first: usize) {
+        FIRST_RESERVED.store(first, Ordering::Relaxed);
+    }
+}
+
+fn has_reserved_descriptor(stream: &TcpStream) -> bool {
+    stream.as_raw_fd() as usize >= FIRST_RESERVED.load(Ordering::Relaxed)
+}
+
 impl Transport for Tcp {
     type Stream = TcpStream;
     type Listener = TcpListener;
 
     async fn connect(&self, address: &str) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(address).await?;
+        if has_reserved_descriptor(&stream) {
+            return Err(io::Error::other("too many open connections; raise ulimit -n"));
+        }
         stream.set_nodelay(true)?;
         Ok(stream)
     }
@@ -61,9 +83,13 @@ impl Transport for Tcp {
     }
 
     async fn accept(listener: &mut TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, peer) = listener.accept().await?;
-        stream.set_nodelay(true)?;
-        Ok((stream, peer))
+        loop {
+            let (stream, peer) = listener.accept().await?;
+            if !has_reserved_descriptor(&stream) {
+                stream.set_nodelay(true)?;
+                return Ok((stream, peer));
+            }
+        }
     }
 }
 

@@ -39,8 +39,6 @@ pub const FEED: u32 = 5;
 
 /// Commands follow Redis 8.8 and Valkey 9.1 in corners where they did not before, and some are new.
 pub const FAITHFUL: u32 = 6;
-/// Users can have roles.
-pub const ROLES: u32 = 6;
 
 /// What a client is told that asks for something new too early.
 pub const NOT_YET: CommandError = CommandError::fixed(

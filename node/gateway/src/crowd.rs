@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 
+use tokio::time::Instant;
 use tracing::warn;
 
 use crate::flush::cut_off;
@@ -18,12 +19,15 @@ impl Gateway {
     /// Accounts for what a client occupies now. If that is too much with all others, those who occupy
     /// most are closed.
     pub(crate) fn weigh(&self, session: &Session) {
+        if !session.authenticated.get() {
+            self.limit_unauthenticated(session);
+        }
         let bytes = if session.ending() == Ending::Now { 0 } else { session.bytes() };
         self.sessions.weigh(session, bytes);
         self.evict_clients();
     }
 
-    /// Closes the biggest clients until `maxmemory-clients` holds.
+    /// Closes the biggest clients until `maxmemory-clients` holds, unauthenticated ones first.
     pub(crate) fn evict_clients(&self) {
         let Some(limit) = self.client_limit() else { return };
         if self.sessions.bytes() <= limit || !self.sessions.can_shrink() {
@@ -31,7 +35,9 @@ impl Gateway {
         }
         let mut clients = self.sessions.list();
         clients.retain(|client| !client.no_evict.get());
-        clients.sort_unstable_by_key(|client| Reverse(client.weight.get()));
+        clients.sort_unstable_by_key(|client| {
+            (client.authenticated.get(), Reverse(client.weight.get()))
+        });
         for client in clients {
             if self.sessions.bytes() <= limit {
                 return;
@@ -41,7 +47,12 @@ impl Gateway {
     }
 
     fn evict_client(&self, client: &Session, bytes: usize) {
-        warn!(client = client.id, "close a client that occupies {bytes} bytes: maxmemory-clients");
+        if client.authenticated.get() || self.unauthenticated.may_warn(Instant::now()) {
+            warn!(
+                client = client.id,
+                "close a client that occupies {bytes} bytes: maxmemory-clients"
+            );
+        }
         self.stats.evicted_clients.set(self.stats.evicted_clients.get() + 1);
         client.kill();
         self.sessions.weigh(client, 0);
@@ -71,22 +82,5 @@ impl Gateway {
             _ => return None,
         };
         Some(limit.max(LIMIT_MIN) as usize)
-    }
-
-    /// Has the process make room for `maxclients`, or else lets in as many as it has room for.
-    pub fn fit_into_process(&self) {
-        self.trace_if_wanted();
-        let wanted = self.config.borrow().maxclients();
-        let possible = self.observe.process().clients_possible(wanted);
-        if possible < wanted {
-            warn!(
-                "maxclients is {possible} instead of {wanted}: the process may open no more files; \
-                 raise ulimit -n"
-            );
-            let possible = possible.to_string();
-            let fitted =
-                self.config.borrow_mut().set(&[(b"maxclients", possible.as_bytes())], true);
-            fitted.expect("it is a smaller number than before");
-        }
     }
 }

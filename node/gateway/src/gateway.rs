@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::blocking::Queues;
 use crate::commands;
-use crate::connection::{Doors, Ports, Tls};
+use crate::connection::{Doors, Ports, Tls, Unauthenticated};
 use crate::defrag::Defrag;
 use crate::dispatch::Chunk;
 use crate::flush::Flusher;
@@ -88,6 +88,7 @@ pub struct Gateway {
     pub(crate) dial: Dial,
     pub(crate) doors: Doors,
     pub(crate) tls: Tls,
+    pub(crate) unauthenticated: Unauthenticated,
     pub(crate) chunk: RefCell<Chunk>,
     pub(crate) read_buffer: RefCell<Box<[u8]>>,
     pub(crate) limits: Cell<Limits>,
@@ -192,6 +193,7 @@ impl Gateway {
             dial: dial(&world.transport),
             doors,
             tls,
+            unauthenticated: Unauthenticated::default(),
             chunk: RefCell::default(),
             read_buffer: RefCell::new(vec![0; READ_BYTES].into_boxed_slice()),
             limits: Cell::new(limits),

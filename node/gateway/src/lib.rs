@@ -69,7 +69,7 @@ mod upstream;
 mod users;
 mod waits;
 
-pub use self::connection::{CannotListen, Door, Doors, Ports, Tls, TlsError};
+pub use self::connection::{CannotListen, Door, Doors, EvictionQueue, Ports, Tls, TlsError};
 pub use self::gateway::{Gateway, Parts};
 pub use self::routes::Routes;
 pub use self::scripts::host_scripts;

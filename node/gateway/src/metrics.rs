@@ -48,9 +48,18 @@ impl Gateway {
             }
             None => Some(self.users.default()).filter(|user| user.admits_all()),
         };
-        let is_stranger = !peer.to_canonical().is_loopback();
-        let is_exposed = self.users.default().admits_all() && self.config.borrow().protected_mode();
-        user.is_some_and(|user| self.may_say_info(&user)) && !(is_stranger && is_exposed)
+        user.is_some_and(|user| self.may_say_info(&user)) && !self.protected_mode_denies(peer)
+    }
+
+    /// Whether an HTTP request that was addressed to the DNS name `host` may act as `user`.
+    ///
+    /// Any web site can point its own name at this node (DNS rebinding), but it does not know a
+    /// password. A user that accepts every password is therefore limited to the announced names.
+    pub fn accepts_host(&self, host: &str, user: &str) -> bool {
+        let config = self.config.borrow();
+        let announced = [config.cluster_announce_hostname(), config.cluster_announce_ip()];
+        announced.into_iter().flatten().any(|name| name.eq_ignore_ascii_case(host))
+            || !self.users.get(user.as_bytes()).is_some_and(|user| user.admits_all())
     }
 
     fn may_say_info(&self, user: &User) -> bool {

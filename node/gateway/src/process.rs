@@ -48,6 +48,9 @@ pub struct CpuUse {
     pub thread_system: Duration,
 }
 
+/// [`Process::unauthenticated_reserve`] if there are enough file descriptors.
+pub const UNAUTHENTICATED_RESERVE: usize = 128;
+
 /// The process that a node runs in. If it runs others too, memory and time are this node's part of them,
 /// as far as they can be told apart.
 pub trait Process {
@@ -109,6 +112,11 @@ pub trait Process {
     /// room if there is too little.
     fn clients_possible(&self, wanted: usize) -> usize {
         wanted
+    }
+
+    /// How many unauthenticated connections a node may hold beyond `maxclients`.
+    fn unauthenticated_reserve(&self) -> usize {
+        UNAUTHENTICATED_RESERVE
     }
 
     /// Puts a `loglevel` into effect.

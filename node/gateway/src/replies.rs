@@ -71,9 +71,7 @@ errors! {
     PASSWORD_BITS = "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
     /// `ACL LOAD` and `ACL SAVE` without `aclfile`.
     NO_ACL_FILE = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.";
-    /// A change of users while a node of the cluster is of a release that does not know them.
-    USERS_UNKNOWN = "ERR users can be changed when all nodes of the cluster are there and of this release";
-    /// The same for a script of a user with limits, which every replica has to know.
+    /// A writing script of a restricted user while a replica of the shard does not support that yet.
     CALLERS_UNKNOWN = "ERR scripts of a user with limits can run when all nodes of the shard are there and of this release";
     /// A change of users without a majority of the nodes that keep the topology. Nothing has changed.
     USERS_NOT_AGREED = "CLUSTERDOWN the nodes that keep the topology do not agree to a change of users now";

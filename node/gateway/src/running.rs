@@ -10,7 +10,7 @@ use send_wrapper::SendWrapper;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::connection::{Door, keep_open};
+use crate::connection::{Door, enforce_authentication_timeout, keep_open};
 use crate::gateway::Gateway;
 use crate::pubsub::{self, NodeMessages};
 use crate::turn::Failure;
@@ -38,6 +38,7 @@ impl Gateway {
         tasks.spawn_local(flush::run(Rc::clone(self)));
         tasks.spawn_local(pubsub::run(Rc::clone(self)));
         tasks.spawn_local(keep_open(Rc::clone(self)));
+        tasks.spawn_local(enforce_authentication_timeout(Rc::clone(self)));
     }
 
     /// Starts the rest, now that the shard's group has started.

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::blocking::Wait;
 use crate::commands::cluster::Copying;
-use crate::connection::Socket;
+use crate::connection::{Socket, Ticket};
 use crate::observe::traces::Parent;
 use crate::pubsub::Subscriptions;
 use crate::replicas::Link;
@@ -126,6 +126,8 @@ pub struct Session {
     pub authenticated: Cell<bool>,
     /// The same, and nothing is denied to it: no command has to be checked.
     pub(crate) is_free: Cell<bool>,
+    /// Present until the client authenticates for the first time.
+    pub(crate) ticket: RefCell<Option<Ticket>>,
     /// Its user is no more: it closes when the command under way has been answered.
     pub(crate) is_dismissed: Cell<bool>,
     /// Who it is; none before the node has greeted it.
@@ -225,6 +227,7 @@ impl Session {
             parent: Cell::new(None),
             authenticated: Cell::new(false),
             is_free: Cell::new(false),
+            ticket: RefCell::default(),
             is_dismissed: Cell::new(false),
             user: RefCell::default(),
             readonly: Cell::new(false),
@@ -311,9 +314,13 @@ impl Session {
 
     /// All that it occupies.
     pub(crate) fn bytes(&self) -> usize {
-        let input = self.input.try_borrow().map_or(0, |input| input.bytes.capacity());
         let queued = self.transaction.borrow().as_ref().map_or(0, |queued| queued.bytes());
-        size_of::<Self>() + input + self.output_capacity() + queued
+        size_of::<Self>() + self.input_capacity() + self.output_capacity() + queued
+    }
+
+    /// Bytes allocated for the input buffer.
+    pub(crate) fn input_capacity(&self) -> usize {
+        self.input.try_borrow().map_or(0, |input| input.bytes.capacity())
     }
 
     /// Bytes received that have not run.
@@ -477,6 +484,9 @@ impl Session {
         self.authenticated.set(is_known || user.admits_all());
         self.is_free.set(self.authenticated.get() && user.is_unlimited());
         *self.user.borrow_mut() = Some(user);
+        if self.authenticated.get() {
+            self.ticket.take();
+        }
     }
 
     /// Who the client is.

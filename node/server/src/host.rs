@@ -31,27 +31,30 @@ use quoris_world::journal::Keeper;
 use quoris_world::{Clock, Entropy as _, Exit, World};
 
 use self::nodes::Nodes;
+use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 use crate::process::{Arena, SystemProcess};
-use crate::{Node, StartError, SystemClock, SystemEntropy};
+use crate::{Node, StartError, SystemClock, SystemEntropy, permissions};
 
 /// Runs all nodes that the configuration asks for, until none is left.
 ///
 /// # Errors
 /// Why a node could not start, if no other runs.
-pub fn run(config: Config, logging: &Logging) -> anyhow::Result<Exit> {
+pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
+    let descriptors = DescriptorBudget::reserve(&config)?;
+    descriptors.limit_maxclients(&mut config);
     let configs = config.of_nodes()?;
     let board =
         Board::new(configs.iter().map(|config| Ports::of(config).main()).filter(|port| *port > 0));
     if configs[0].admin_port() > 0 {
-        open_admin(&configs[0], &board)?;
+        open_admin(&configs[0], &board, descriptors.admin)?;
     }
     let telling = tell_collector(&configs[0], logging, &board)?;
     let outcome = if let [config] = &configs[..] {
-        let process = SystemProcess::of_node(logging.clone(), Arena::create(), 1);
+        let process = SystemProcess::of_node(logging.clone(), Arena::create(), 1, descriptors);
         run_node(config, (process, &board), terminated, || {})
     } else {
-        Nodes::run(configs, logging, &board)
+        Nodes::run(configs, logging, &board, descriptors)
     };
     // The last lines say why it has ended.
     telling.into_iter().for_each(telemetry::Telling::finish);
@@ -78,10 +81,11 @@ fn tell_collector(
 }
 
 /// Shows to those who run the process how its nodes are.
-fn open_admin(config: &Config, board: &Board) -> anyhow::Result<()> {
+fn open_admin(config: &Config, board: &Board, descriptors: usize) -> anyhow::Result<()> {
     let port = config.admin_port();
     let addresses = addresses_of(config).map_err(StartError::Bind)?;
-    let bound = quoris_admin::serve(&addresses, port, board, || SystemEntropy.next_id());
+    let bound =
+        quoris_admin::serve(&addresses, port, board, descriptors, || SystemEntropy.next_id());
     let addresses = bound.with_context(|| format!("listen on admin-port {port}"))?;
     tracing::info!(?addresses, "dashboard, metrics and health are served");
     Ok(())
@@ -96,6 +100,7 @@ fn run_node<S: Future<Output = ()> + 'static>(
     when_ready: impl Fn(),
 ) -> anyhow::Result<Exit> {
     let world = open_world(config)?;
+    permissions::restrict_existing(config);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .on_thread_start(process.adopt_thread())
@@ -112,7 +117,7 @@ fn run_node<S: Future<Output = ()> + 'static>(
             };
             let gateway = Rc::clone(node.gateway());
             gateway.observe.set_process(Rc::clone(&process));
-            gateway.fit_into_process();
+            gateway.trace_if_wanted();
             tracing::info!(id = gateway.identity.node, addresses = ?node.addresses(), "ready");
             let port = gateway.ports.get().main();
             let seat = board.join(port, gateway.identity.node.clone());

@@ -11,10 +11,12 @@
 //! gives it the real [world](quoris_world::World), and the simulation another one.
 
 pub mod cli;
+pub mod descriptors;
 mod error;
 pub mod host;
 pub mod logging;
 mod node;
+mod permissions;
 pub mod process;
 pub mod replay;
 mod system;

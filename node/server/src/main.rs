@@ -8,17 +8,21 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use quoris_config::secrets;
 use quoris_server::cli::{self, Invocation};
 use quoris_server::host;
 use quoris_server::logging::Logging;
 use quoris_storage::{RealDisk, contain_panics};
 use quoris_world::Exit;
+use rustix::fs::Mode;
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     contain_panics();
+    // Everything the process creates holds data or secrets.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     match start() {
         Ok(Exit::Shutdown | Exit::Restart) => ExitCode::SUCCESS,
         Ok(Exit::Failed) => ExitCode::FAILURE,
@@ -32,6 +36,7 @@ fn main() -> ExitCode {
 
 fn start() -> anyhow::Result<Exit> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+    secrets::mask_arguments(&secrets::in_flags(&arguments));
     let text = |text: OsString| text.to_string_lossy().into_owned();
     let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
     let config = match cli::parse(&arguments, &variables.collect::<Vec<_>>())? {

@@ -8,12 +8,10 @@ use std::time::Duration;
 use quoris_config::LogLevel;
 use quoris_gateway::observe::traces::Trace;
 use quoris_gateway::process::{CpuUse, DiskUse, MemoryUse, Process};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 
-/// Files that a node has open beside its clients: its log, snapshots, and connections to other nodes.
-const OWN_FILES: usize = 256;
 /// What jemalloc counts active memory in.
 const PAGE_BYTES: u64 = 4096;
 
@@ -26,6 +24,7 @@ pub struct SystemProcess {
     arena: Option<Arena>,
     /// How many nodes there are in the process.
     nodes: usize,
+    descriptors: DescriptorBudget,
 }
 
 /// A part of the allocator that counts for itself.
@@ -58,8 +57,13 @@ impl Arena {
 impl SystemProcess {
     /// What a node whose thread is the calling one says of the process, which runs as many `nodes` and
     /// whose log is `logging`.
-    pub fn of_node(logging: Logging, arena: Option<Arena>, nodes: usize) -> Self {
-        let process = SystemProcess { logging, arena, nodes };
+    pub fn of_node(
+        logging: Logging,
+        arena: Option<Arena>,
+        nodes: usize,
+        descriptors: DescriptorBudget,
+    ) -> Self {
+        let process = SystemProcess { logging, arena, nodes, descriptors };
         process.adopt_thread()();
         process
     }
@@ -187,8 +191,11 @@ impl Process for SystemProcess {
     }
 
     fn clients_possible(&self, wanted: usize) -> usize {
-        let files = self.nodes.saturating_mul(wanted.saturating_add(OWN_FILES));
-        (open_files(files as u64) as usize / self.nodes).saturating_sub(OWN_FILES).clamp(1, wanted)
+        self.descriptors.with_maxclients(wanted).clients.min(wanted)
+    }
+
+    fn unauthenticated_reserve(&self) -> usize {
+        self.descriptors.unauthenticated
     }
 
     fn set_log_level(&self, level: LogLevel) {
@@ -208,22 +215,6 @@ impl Process for SystemProcess {
 
 fn rss() -> u64 {
     kilobytes("/proc/self/status", "VmRSS:") * 1024
-}
-
-/// How many files the process may open, once that has been raised to `wanted` as far as it can be.
-fn open_files(wanted: u64) -> u64 {
-    let limit = getrlimit(Resource::Nofile);
-    let (current, maximum) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
-    if current >= wanted {
-        return current;
-    }
-    // Only the privileged get more than the maximum.
-    let attempts = [(wanted, maximum.max(wanted)), (wanted.min(maximum), maximum)];
-    let raised = attempts.into_iter().find(|(current, maximum)| {
-        let limit = Rlimit { current: Some(*current), maximum: Some(*maximum) };
-        setrlimit(Resource::Nofile, limit).is_ok()
-    });
-    raised.map_or(current, |(current, _)| current)
 }
 
 fn disk_under(directory: &Path) -> Option<DiskUse> {

@@ -297,22 +297,15 @@ fn the_port_can_be_opened_and_closed_while_the_node_runs() {
 }
 
 #[test]
-fn those_who_do_not_finish_count_as_clients() {
+fn unfinished_handshakes_do_not_take_client_slots() {
     let scene = Scene::new();
     scene.with_node(&["--maxclients", "2"], async |gateway| {
-        let mut client = scene.reach(&gateway, None).await.expect("it is let in");
-        let port = gateway.ports.get().tls;
-        let mut silent = Client::reach(port).await;
-        while gateway.stats.connections_received.get() < 2 {
-            tokio::task::yield_now().await;
-        }
+        let mut first = scene.reach(&gateway, None).await.expect("it is let in");
+        first.line("PING", "+PONG\r\n").await;
+        let _silent = Client::reach(gateway.ports.get().tls).await;
+        let mut second = scene.reach(&gateway, None).await.expect("it is let in");
+        second.line("PING", "+PONG\r\n").await;
         assert!(scene.reach(&gateway, None).await.is_err());
-        silent.send(b"PING\r\n").await;
-        silent.end().await;
-        client.line("PING", "+PONG\r\n").await;
-        while scene.reach(&gateway, None).await.is_err() {
-            tokio::task::yield_now().await;
-        }
     });
 }
 

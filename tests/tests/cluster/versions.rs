@@ -1,6 +1,7 @@
 //! What all nodes of a shard know once is known for good.
 
 use quoris_tests::cluster::Cluster;
+use quoris_tests::tool::cli;
 use quoris_tests::wait;
 use quoris_tests::wire::{ask, text};
 
@@ -24,4 +25,29 @@ fn a_leader_knows_after_a_restart_what_an_absent_node_knew() {
         node.restart();
     }
     wait::until("two are enough", || verify(&cluster).filter(|reply| reply == "OK"));
+}
+
+#[test]
+fn a_dead_node_disables_nothing_after_a_restart() {
+    let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "2000"]);
+    // No write, so the shard's log does not record a revision.
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    for node in &mut cluster.nodes[..2] {
+        node.restart();
+    }
+    let address = cluster.nodes[0].address();
+    for command in ["ACL SETUSER ann on >secret", "ACL SETROLE reader +@read"] {
+        wait::until(command, || (text(&ask(address, command).ok()?) == "OK").then_some(()));
+    }
+    wait::until("replicas can be compared", || verify(&cluster).filter(|reply| reply == "OK"));
+    let node = address.to_string();
+    let set = cli(&["config", "set", "--yes", "-n", &node, "requirepass", "hunter2"]).success();
+    assert!(!set.contains("hunter2"), "{set}");
+
+    cluster.nodes[2].restart();
+    wait::until("the returning node has the password", || {
+        (text(&ask(cluster.nodes[2].address(), "AUTH hunter2").ok()?) == "OK").then_some(())
+    });
 }

@@ -28,12 +28,10 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{ .Values.auth.existingSecret | default (include "quoris.name" .) }}
 {{- end -}}
 
+{{- /* Tells cluster-cli where the password is mounted. */ -}}
 {{- define "quoris.password" -}}
-- name: QUORIS_PASSWORD
-  valueFrom:
-    secretKeyRef:
-      name: {{ include "quoris.secret" . }}
-      key: password
+- name: QUORIS_PASSWORD_FILE
+  value: /run/secrets/quoris/password
 {{- end -}}
 
 {{- /* The domain that the pods' names are in. */ -}}
@@ -76,6 +74,7 @@ securityContext:
   runAsNonRoot: true
   runAsUser: 10001
   runAsGroup: 10001
+  fsGroup: 10001
   seccompProfile:
     type: RuntimeDefault
 containers:
@@ -94,6 +93,17 @@ containers:
       limits:
         memory: 64Mi
     securityContext: {{- include "quoris.sealed" . | nindent 6 }}
+    volumeMounts:
+      - name: secret
+        mountPath: /run/secrets/quoris
+volumes:
+  - name: secret
+    secret:
+      secretName: {{ include "quoris.secret" . }}
+      defaultMode: 0440
+      items:
+        - key: password
+          path: password
 {{- end -}}
 
 {{- define "quoris.pullSecrets" -}}

@@ -11,6 +11,7 @@ data:
     admin-port 9121
     dir /data
     maxmemory {{ .Values.memory }}mb
+    requirepass-file /run/secrets/quoris/password
     cluster-secret-file /run/secrets/quoris/cluster-secret
     {{- with .Values.config }}
 

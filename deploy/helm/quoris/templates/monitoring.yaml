@@ -1,4 +1,14 @@
 {{- if .Values.monitoring.enabled }}
+{{- /* A ServiceMonitor can take a user name only from a Secret. */}}
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "quoris.name" . }}-metrics-user
+  labels: {{- include "quoris.labels" . | nindent 4 }}
+type: Opaque
+stringData:
+  username: metrics
+---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -12,17 +22,20 @@ spec:
   selector:
     matchLabels:
       {{- include "quoris.selector" . | nindent 6 }}
-      app.kubernetes.io/component: clients
+      app.kubernetes.io/component: pods
   endpoints:
     - port: admin
       interval: {{ .Values.monitoring.interval }}
       basicAuth:
         username:
-          name: {{ include "quoris.secret" . }}
+          name: {{ include "quoris.name" . }}-metrics-user
           key: username
         password:
           name: {{ include "quoris.secret" . }}
-          key: password
+          key: metrics-password
+      relabelings:
+        - targetLabel: job
+          replacement: {{ include "quoris.name" . }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -11,7 +11,7 @@ metadata:
     helm.sh/resource-policy: keep
 type: Opaque
 data:
-  username: {{ "default" | b64enc }}
   password: {{ $kept.password | default (randAlphaNum 32 | b64enc) }}
+  metrics-password: {{ get $kept "metrics-password" | default (randAlphaNum 32 | b64enc) }}
   cluster-secret: {{ get $kept "cluster-secret" | default (randAlphaNum 64 | b64enc) }}
 {{- end }}

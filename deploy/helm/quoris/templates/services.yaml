@@ -3,7 +3,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "quoris.name" . }}-pods
-  labels: {{- include "quoris.labels" . | nindent 4 }}
+  labels:
+    {{- include "quoris.labels" . | nindent 4 }}
+    app.kubernetes.io/component: pods
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -36,6 +38,3 @@ spec:
     - name: redis
       port: 6379
       targetPort: redis
-    - name: admin
-      port: 9121
-      targetPort: admin

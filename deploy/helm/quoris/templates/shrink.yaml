@@ -14,6 +14,10 @@ metadata:
 spec:
   backoffLimit: 3
   template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: quoris-shrink
+        app.kubernetes.io/instance: {{ .Release.Name }}
     spec:
       restartPolicy: Never
       {{- include "quoris.operator" (merge (dict "once" true) .) | nindent 6 }}

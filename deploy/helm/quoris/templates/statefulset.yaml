@@ -61,8 +61,6 @@ spec:
           {{- include "quoris.image" . | nindent 10 }}
           args:
             - /etc/quoris/quoris.conf
-            - --requirepass
-            - $(QUORIS_PASSWORD)
             # The name stays when the pod comes back under another address.
             - --cluster-announce-ip
             - $(POD_NAME).{{ include "quoris.domain" . }}
@@ -70,6 +68,16 @@ spec:
             - $(ZONE)
           env:
             {{- include "quoris.password" . | nindent 12 }}
+            {{- if or .Values.monitoring.enabled (not .Values.auth.existingSecret) }}
+            # A user for Prometheus that can read metrics and nothing else.
+            - name: METRICS_PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "quoris.secret" . }}
+                  key: metrics-password
+            - name: QUORIS_CONF_USER
+              value: metrics on ">$(METRICS_PASSWORD)" +info
+            {{- end }}
             - name: POD_NAME
               valueFrom:
                 fieldRef:
@@ -137,6 +145,8 @@ spec:
             items:
               - key: cluster-secret
                 path: cluster-secret
+              - key: password
+                path: password
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:

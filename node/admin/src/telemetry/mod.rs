@@ -132,7 +132,7 @@ impl Teller {
     async fn tell_metrics(&mut self) -> bool {
         let told = self.board.metrics(None).await;
         let nodes = told.into_iter().filter_map(|(port, told)| match told {
-            Told::Answer(samples) => Some((port, samples?)),
+            Told::Answer(samples) => Some((port, samples.ok()?)),
             Told::Absent | Told::Silent => None,
         });
         let nodes: Vec<_> = nodes.collect();

@@ -48,6 +48,18 @@ const DIRECTIVES: &[Directive] = &[
     flag("protected-mode", true, "Serve only clients on this machine while no password is set."),
     text("requirepass", "", "Password that clients give with `AUTH` or `HELLO`; empty for none.")
         .sensitive(),
+    text(
+        "requirepass-file",
+        "",
+        "File that contains the value of `requirepass` on a single line. Keeps the password off the command line and out of the configuration file.",
+    )
+    .at_start(),
+    integer(
+        "authentication-timeout",
+        I32,
+        10,
+        "Seconds after which a connection that has never authenticated is closed; 0 for no limit.",
+    ),
     choice(
         "enable-debug-command",
         Permission::WORDS,

@@ -98,5 +98,6 @@ const DIRECTIVES: &[Directive] = &[
         "Compress long strings in snapshots. Redis does so by default, in a process of its own; here it takes time from the node's clients, three to four seconds for a gigabyte.",
     ),
     text("masterauth", "", "Password at the server that `REPLICAOF` names.").alias("primaryauth").sensitive(),
+    text("masterauth-file", "", "File that contains the value of `masterauth` on a single line.").at_start(),
     text("masteruser", "", "User at that server, if not the default one.").alias("primaryuser").sensitive(),
 ];

@@ -47,6 +47,7 @@ fn secrets_are_marked() {
         let named_so = ["pass", "masterauth", "masteruser", "seed"].iter().any(|part| {
             directive.name.contains(part) && matches!(directive.kind, Kind::Text { .. })
         });
+        let named_so = named_so && !directive.name.ends_with("-file");
         assert_eq!(directive.sensitive, named_so, "{}", directive.name);
     }
 }

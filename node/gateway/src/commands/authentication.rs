@@ -40,7 +40,7 @@ fn auth(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
 /// Authenticates the connection. `command`: what the client has called that.
 ///
 /// # Errors
-/// `WRONGPASS`.
+/// `WRONGPASS`, or the `maxclients` error if other clients have taken the last slots since the accept.
 pub(super) fn authenticate(
     cx: &NodeCx<'_>,
     name: &[u8],
@@ -54,6 +54,10 @@ pub(super) fn authenticate(
         gateway.note_refusal(session, Reason::Auth, context, what);
         return Err(replies::WRONG_PASSWORD);
     };
+    if session.ticket.borrow().is_some() && gateway.free_client_slots() == 0 {
+        session.close_after_reply();
+        return Err(replies::MAX_CLIENTS);
+    }
     session.assume(user, true);
     Ok(())
 }

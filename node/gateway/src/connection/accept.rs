@@ -5,14 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::{AbortHandle, Abortable};
 use quoris_consensus::Transport;
 use quoris_engine::CommandError;
 use tokio::io::{AsyncWriteExt as _, DuplexStream};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::Instant;
 
 use super::serve;
 use super::socket::{Socket, descriptor, keep_alive, local_address, port_of};
+use super::unauthenticated::{Owner, Ticket};
 use crate::gateway::Gateway;
 use crate::replies;
 use crate::session::Session;
@@ -36,6 +38,8 @@ struct Arrival {
     is_encrypted: bool,
     /// Whom its certificate is for.
     name: Option<Vec<u8>>,
+    /// Issued for the TLS handshake, if there was one.
+    ticket: Option<Ticket>,
 }
 
 /// Opens an address; port 0 takes any free one.
@@ -57,7 +61,15 @@ impl<T: Transport> Listener<T> {
         loop {
             tokio::select! {
                 accepted = T::accept(&mut self.inner) => match accepted {
-                    Ok((stream, peer)) => self.admit(&gateway, stream, peer, &mut arriving),
+                    Ok((stream, peer)) => {
+                        let is_full = count(&gateway);
+                        self.admit(&gateway, (stream, peer), is_full, &mut arriving);
+                        if gateway.evict_unauthenticated() || is_full {
+                            // Let the closed connection release its descriptor, and let earlier
+                            // ones authenticate before they become the oldest.
+                            yield_now().await;
+                        }
+                    }
                     Err(error) => {
                         tracing::warn!("accept a client at {}: {error}", self.address);
                         tokio::time::sleep(PAUSE).await;
@@ -71,11 +83,10 @@ impl<T: Transport> Listener<T> {
     fn admit(
         &self,
         gateway: &Rc<Gateway>,
-        stream: T::Stream,
-        peer: SocketAddr,
+        (stream, peer): (T::Stream, SocketAddr),
+        is_full: bool,
         arriving: &mut JoinSet<()>,
     ) {
-        let is_full = count(gateway);
         if is_full && self.is_encrypted {
             // It would understand no reply before it has agreed on keys, and that is too much work now.
             let rejected = &gateway.stats.connections_rejected;
@@ -92,14 +103,23 @@ impl<T: Transport> Listener<T> {
             descriptor: descriptor(&stream),
             is_encrypted: self.is_encrypted,
             name: None,
+            ticket: None,
         };
         if !self.is_encrypted {
             return enter(gateway, stream, arrival);
         }
         let gateway = Rc::clone(gateway);
+        let (abort, registration) = AbortHandle::new_pair();
+        let ticket = gateway.unauthenticated.register(peer.ip(), Owner::Handshake(abort));
         arriving.spawn_local(async move {
-            if let Some((name, stream)) = gateway.tls.admit(stream, peer).await {
-                enter(&gateway, stream, Arrival { name, ..arrival });
+            let charge = |bytes| gateway.charge_unauthenticated(&ticket, bytes);
+            let handshake = Abortable::new(gateway.tls.admit(stream, peer, charge), registration);
+            let Ok(Some((name, stream))) = handshake.await else { return };
+            // Other clients may have taken the last slots during the handshake.
+            if gateway.free_client_slots() == 0 {
+                turn_away(&gateway, stream, replies::MAX_CLIENTS);
+            } else {
+                enter(&gateway, stream, Arrival { name, ticket: Some(ticket), ..arrival });
             }
         });
     }
@@ -115,8 +135,9 @@ impl Gateway {
         enter(
             self,
             stream,
-            Arrival { peer, local, descriptor: -1, is_encrypted: false, name: None },
+            Arrival { peer, local, descriptor: -1, is_encrypted: false, name: None, ticket: None },
         );
+        self.evict_unauthenticated();
     }
 }
 
@@ -124,15 +145,13 @@ impl Gateway {
 fn count(gateway: &Gateway) -> bool {
     let received = &gateway.stats.connections_received;
     received.set(received.get() + 1);
-    let count = gateway.sessions.len() + gateway.tls.arriving();
-    count >= gateway.config.borrow().maxclients()
+    gateway.free_client_slots() == 0
 }
 
 /// Serves a client whose words can be understood.
 fn enter(gateway: &Rc<Gateway>, stream: impl Socket + 'static, arrival: Arrival) {
-    let stranger = !arrival.peer.ip().to_canonical().is_loopback();
     let config = gateway.config.borrow();
-    if config.protected_mode() && gateway.users.default().admits_all() && stranger {
+    if gateway.protected_mode_denies(arrival.peer.ip()) {
         return turn_away(gateway, stream, replies::PROTECTED);
     }
     let now_ms = gateway.shard.unix_ms(Instant::now());
@@ -146,6 +165,13 @@ fn enter(gateway: &Rc<Gateway>, stream: impl Socket + 'static, arrival: Arrival)
         gateway.greet_by_name(&session, name);
     }
     gateway.sessions.insert(&session);
+    if !session.authenticated.get() {
+        let owner = Owner::Session(Rc::downgrade(&session));
+        session.ticket.replace(Some(match arrival.ticket {
+            Some(ticket) => ticket.transfer(&session),
+            None => gateway.unauthenticated.register(arrival.peer.ip(), owner),
+        }));
+    }
     tokio::task::spawn_local(serve(Rc::clone(gateway), session));
 }
 

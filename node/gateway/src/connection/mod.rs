@@ -7,8 +7,10 @@
 
 mod accept;
 mod doors;
+mod eviction_queue;
 mod socket;
 mod tls;
+mod unauthenticated;
 
 use std::future::poll_fn;
 use std::io;
@@ -20,8 +22,10 @@ use tokio::time::Instant;
 
 pub(crate) use self::doors::keep_open;
 pub use self::doors::{CannotListen, Door, Doors, Ports};
+pub use self::eviction_queue::EvictionQueue;
 pub(crate) use self::socket::Socket;
 pub use self::tls::{Tls, TlsError};
+pub(crate) use self::unauthenticated::{Ticket, Unauthenticated, enforce_authentication_timeout};
 use crate::dispatch::process;
 use crate::gateway::{Gateway, READ_BYTES};
 use crate::session::{Ending, Hold, Session};
@@ -49,6 +53,7 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     gateway.leave_transaction(&session);
     gateway.leave_queues(&session);
     gateway.leave_replicas(&session);
+    session.ticket.take();
     gateway.sessions.remove(session.id);
 }
 

@@ -39,6 +39,9 @@ use crate::session::{Hold, ReplyMode, Session};
 /// A pipeline pauses when it has produced this much output, until that has been sent.
 pub(crate) const OUTPUT_PAUSE: usize = 1 << 20;
 
+/// The same limit before authentication, which also bounds the work done per turn.
+const UNAUTHENTICATED_OUTPUT_PAUSE: usize = 4 << 10;
+
 /// How far a connection got with its input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
@@ -132,7 +135,10 @@ fn walk(
                 session.close_after_reply();
                 return (Progress { consumed: input.len(), wants_more: true }, Hold::Free);
             }
-            Tail::More if output.len() > OUTPUT_PAUSE => {
+            Tail::More
+                if output.len() > OUTPUT_PAUSE
+                    || !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE =>
+            {
                 return (Progress { consumed: at, wants_more: false }, Hold::Free);
             }
             Tail::More => {}

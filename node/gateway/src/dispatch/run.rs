@@ -422,10 +422,12 @@ impl<'a> Runner<'a> {
         }
         if is_http(&args[0]) {
             let (client, peer) = (self.session.id, self.session.peer);
-            tracing::warn!(
-                client,
-                "a browser may have been made to attack this node: {peer} speaks HTTP"
-            );
+            if self.gateway.unauthenticated.may_warn(self.now) {
+                tracing::warn!(
+                    client,
+                    "a browser may have been made to attack this node: {peer} speaks HTTP"
+                );
+            }
             return Step::Close;
         }
         let (error, number) = self.gateway.registry.refusal(args);

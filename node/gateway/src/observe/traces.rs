@@ -142,7 +142,7 @@ impl Traces {
 
 impl Gateway {
     /// Begins to trace, if the process has somebody who wants to know.
-    pub(crate) fn trace_if_wanted(&self) {
+    pub fn trace_if_wanted(&self) {
         let is_wanted = self.observe.process().takes_traces();
         self.observe.traces.is_on.set(is_wanted);
         if is_wanted && let Some(group) = self.shard.joined() {

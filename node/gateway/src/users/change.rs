@@ -10,12 +10,12 @@ use std::time::Duration;
 use quoris_config::Holder;
 use quoris_consensus::ProposeError;
 use quoris_engine::access::Wording;
-use quoris_engine::{CommandError, Result, version};
+use quoris_engine::{CommandError, Result};
 use quoris_topology::codec::CHANGE_BYTES_MAX;
 use quoris_topology::{Change, Text, UserChange};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::roster::{Roster, in_record, of_record};
+use super::roster::{Roster, in_record};
 use crate::gateway::Gateway;
 use crate::replies;
 
@@ -23,8 +23,6 @@ use crate::replies;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long the answer waits for nodes that do not have it yet.
 const SPREAD: Duration = Duration::from_secs(1);
-/// How long it waits to hear what the other nodes know.
-const ACQUAINTANCE: Duration = Duration::from_secs(3);
 /// Between two proposals of the same.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -57,14 +55,6 @@ pub(crate) async fn change(
     loop {
         let (version, edit) = (cluster.topology().user_version() + 1, edit(gateway)?);
         let Some(wanted) = news(gateway, version, &edit) else { return Ok(edit) };
-        // What the others know is heard within a second after a start.
-        if !cluster.knows_users() || !edit.set.roles.is_empty() && !knows_roles(gateway) {
-            if Instant::now() + PATIENCE > deadline + ACQUAINTANCE {
-                return Err(replies::USERS_UNKNOWN);
-            }
-            sleep(PAUSE).await;
-            continue;
-        }
         let told = propose(gateway, &wanted, deadline).await?;
         wait_for(gateway, version, deadline).await?;
         if matches!(told, Told::Agreed) {
@@ -72,13 +62,6 @@ pub(crate) async fn change(
             return Ok(edit);
         }
     }
-}
-
-/// Whether all nodes understand roles, or did when the first was made.
-fn knows_roles(gateway: &Gateway) -> bool {
-    let (cluster, record) = (gateway.cluster(), gateway.users.record.borrow());
-    record.rules.keys().any(|name| of_record(name).0 == Holder::Role)
-        || cluster.all_know(version::ROLES)
 }
 
 /// The change that makes the record say so; nothing if it does.

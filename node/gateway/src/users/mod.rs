@@ -28,6 +28,7 @@ mod roster;
 mod user;
 
 use std::cell::{Ref, RefCell};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -139,6 +140,13 @@ impl Gateway {
         Terms::new(self.registry.catalogue(), all_channels)
     }
 
+    /// Whether protected mode refuses `peer`: it is remote and the default user has no password.
+    pub(crate) fn protected_mode_denies(&self, peer: IpAddr) -> bool {
+        self.config.borrow().protected_mode()
+            && self.users.default().admits_all()
+            && !peer.to_canonical().is_loopback()
+    }
+
     /// A client has connected, or wants to begin anew.
     pub(crate) fn greet(&self, session: &Session) {
         session.assume(self.users.default(), false);
@@ -171,6 +179,13 @@ impl Gateway {
             let name = session.user_name();
             match self.users.get(&name) {
                 Some(user) if session.user().is_some_and(|known| known.is_same(&user)) => {}
+                // Removing the password must not let in remote clients that were waiting for it.
+                Some(_)
+                    if !session.authenticated.get()
+                        && self.protected_mode_denies(session.peer.ip()) =>
+                {
+                    dismiss(&session);
+                }
                 Some(user) => {
                     session.assume(user, session.authenticated.get());
                     check_subscriptions(&session);

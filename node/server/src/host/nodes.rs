@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{run_node, terminated};
+use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 use crate::process::{Arena, SystemProcess};
 
@@ -26,6 +27,7 @@ pub(super) struct Nodes {
     seats: Vec<Seat>,
     logging: Logging,
     board: Board,
+    descriptors: DescriptorBudget,
     reporter: UnboundedSender<(usize, Report)>,
     reports: UnboundedReceiver<(usize, Report)>,
 }
@@ -62,6 +64,7 @@ impl Nodes {
         configs: Vec<Config>,
         logging: &Logging,
         board: &Board,
+        descriptors: DescriptorBudget,
     ) -> anyhow::Result<Exit> {
         let (reporter, reports) = unbounded_channel();
         let seats = configs.into_iter().map(|config| Seat {
@@ -71,7 +74,7 @@ impl Nodes {
             state: State::Stopped,
         });
         let (seats, logging, board) = (seats.collect(), logging.clone(), board.clone());
-        let nodes = Nodes { seats, logging, board, reporter, reports };
+        let nodes = Nodes { seats, logging, board, descriptors, reporter, reports };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.context("start the runtime")?.block_on(nodes.look_after())
     }
@@ -120,7 +123,7 @@ impl Nodes {
 
     #[expect(clippy::disallowed_methods, reason = "this is where nodes get their threads")]
     fn start(&mut self, at: usize) {
-        let count = self.seats.len();
+        let (count, descriptors) = (self.seats.len(), self.descriptors);
         let seat = &mut self.seats[at];
         seat.state = State::Starting;
         let (config, arena) = (seat.config.clone(), seat.arena);
@@ -129,7 +132,7 @@ impl Nodes {
         let thread = std::thread::Builder::new().name(format!("node-{}", config.port()));
         let run = move || {
             let _lines = tracing::error_span!("node", port = config.port()).entered();
-            let process = SystemProcess::of_node(logging, arena, count);
+            let process = SystemProcess::of_node(logging, arena, count, descriptors);
             let stopped = || {
                 let mut stop = stop.clone();
                 async move {

@@ -91,8 +91,9 @@ impl Handshakes {
         &self,
         stream: S,
         config: Arc<ServerConfig>,
+        on_input: impl Fn(usize),
     ) -> io::Result<Encrypted<S>> {
-        let shaken = timeout(PATIENCE, self.exchange(stream, config)).await;
+        let shaken = timeout(PATIENCE, self.exchange(stream, config, on_input)).await;
         shaken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
@@ -100,9 +101,10 @@ impl Handshakes {
         &self,
         mut stream: S,
         config: Arc<ServerConfig>,
+        on_input: impl Fn(usize),
     ) -> io::Result<Encrypted<S>> {
         let mut tls = Box::new(ServerConnection::new(config).map_err(io::Error::other)?);
-        let mut is_first = true;
+        let (mut is_first, mut received) = (true, 0);
         loop {
             poll_fn(|cx| poll_send(&mut stream, &mut tls, cx)).await?;
             if !tls.is_handshaking() {
@@ -112,6 +114,8 @@ impl Handshakes {
             if stream.read_buf(&mut message).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+            received += message.len();
+            on_input(received);
             let result;
             (tls, result) = self.step(tls, message, std::mem::take(&mut is_first)).await?;
             if let Err(error) = result {

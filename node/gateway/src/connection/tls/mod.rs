@@ -28,7 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use self::credentials::Credentials;
 pub use self::credentials::TlsError;
 use self::handshake::Handshakes;
-use super::socket::Socket;
+use self::stream::Encrypted;
 
 /// What a node needs to serve clients by TLS.
 pub struct Tls {
@@ -38,8 +38,6 @@ pub struct Tls {
     in_force: RefCell<Option<InForce>>,
     /// What the files were like when they were last looked at, if that is not in force.
     seen: Cell<Option<Seen>>,
-    /// Clients that are still agreeing on keys.
-    arriving: Cell<usize>,
 }
 
 struct InForce {
@@ -72,7 +70,6 @@ impl Tls {
             offload: world.offload,
             in_force: RefCell::default(),
             seen: Cell::default(),
-            arriving: Cell::default(),
         };
         if config.tls_port() != 0 {
             let credentials = Credentials::read(config, &*tls.disk)?;
@@ -152,45 +149,25 @@ impl Tls {
         self.in_force.borrow().as_ref()?.end_ms
     }
 
-    /// How many clients are still agreeing on keys.
-    pub(super) fn arriving(&self) -> usize {
-        self.arriving.get()
-    }
-
     /// Agrees on keys with a client, and tells the name in its certificate; nothing if that is not possible.
+    /// `on_input` is called with the total number of bytes received so far.
     pub(super) async fn admit<S>(
         &self,
         stream: S,
         peer: SocketAddr,
-    ) -> Option<(Option<Vec<u8>>, impl Socket + use<S>)>
+        on_input: impl Fn(usize),
+    ) -> Option<(Option<Vec<u8>>, Encrypted<S>)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let _arriving = Arriving::new(&self.arriving);
         let parts = self
             .in_force
             .borrow()
             .as_ref()
             .map(|in_force| (Arc::clone(&in_force.server), Rc::clone(&in_force.handshakes)));
         let (server, handshakes) = parts?;
-        let shaken: io::Result<_> = handshakes.shake(stream, server).await;
+        let shaken: io::Result<_> = handshakes.shake(stream, server, on_input).await;
         let shaken = shaken.map(|stream| (stream.client_name(), stream));
         shaken.inspect_err(|error| tracing::debug!("a client at {peer} fails by TLS: {error}")).ok()
-    }
-}
-
-/// Counts a client as arriving until it is dropped.
-struct Arriving<'a>(&'a Cell<usize>);
-
-impl<'a> Arriving<'a> {
-    fn new(count: &'a Cell<usize>) -> Self {
-        count.set(count.get() + 1);
-        Self(count)
-    }
-}
-
-impl Drop for Arriving<'_> {
-    fn drop(&mut self) {
-        self.0.set(self.0.get() - 1);
     }
 }

@@ -26,7 +26,7 @@ use super::certificate::common_name;
 const RECORD_BYTES: usize = 20 << 10;
 
 /// An encrypted stream of bytes.
-pub(super) struct Encrypted<S> {
+pub(in crate::connection) struct Encrypted<S> {
     stream: S,
     tls: Box<ServerConnection>,
     /// Something arrived together with the end of the handshake.

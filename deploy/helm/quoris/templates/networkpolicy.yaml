@@ -1,0 +1,46 @@
+{{- if .Values.networkPolicy.enabled }}
+{{- /* A rule with an empty `from` admits every source, so rules without peers are left out. */}}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "quoris.name" . }}
+  labels: {{- include "quoris.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "quoris.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    # The bus: only the nodes of this release.
+    - from:
+        - podSelector:
+            matchLabels: {{- include "quoris.selector" . | nindent 14 }}
+      ports:
+        {{- range $node := until (int .Values.nodes) }}
+        - port: {{ add 16379 $node }}
+        {{- end }}
+    # Client ports: this release's own pods, and the configured clients.
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/instance: {{ .Release.Name }}
+            matchExpressions:
+              - key: app.kubernetes.io/name
+                operator: In
+                values: [quoris, quoris-operator, quoris-shrink]
+        {{- with .Values.networkPolicy.clients }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      ports:
+        {{- range $node := until (int .Values.nodes) }}
+        - port: {{ add 6379 $node }}
+        {{- end }}
+        {{- range .Values.networkPolicy.extraClientPorts }}
+        - port: {{ . }}
+        {{- end }}
+    {{- with .Values.networkPolicy.admin }}
+    # The admin port. Probes come from the kubelet, which no policy restricts.
+    - from: {{- toYaml . | nindent 8 }}
+      ports:
+        - port: 9121
+    {{- end }}
+{{- end }}

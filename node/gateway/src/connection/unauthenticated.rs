@@ -1,0 +1,194 @@
+//! Limits on client connections that have never authenticated, including TLS handshakes.
+//!
+//! | resource | limit |
+//! |---|---|
+//! | client slots | Only those that authenticated clients leave free, plus a small reserve. A new connection evicts an old one: see [`EvictionQueue`]. |
+//! | time | `authentication-timeout`, counted from the accept. Traffic does not extend it. |
+//! | input | [`FREE_BYTES`] each and [`SHARED_BYTES`] together. |
+//! | output | A connection that does not read its replies is closed. |
+//!
+//! Closed connections are counted in `rejected_connections` and logged at debug level only, so that
+//! a flood cannot fill the log either.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use futures::future::AbortHandle;
+use tokio::time::{Instant, sleep};
+
+use super::EvictionQueue;
+use crate::gateway::Gateway;
+use crate::session::Session;
+
+/// Buffered input that is not charged: enough for a typical `AUTH` or TLS handshake.
+const FREE_BYTES: usize = 4 << 10;
+/// Limit on the buffered input beyond [`FREE_BYTES`], summed over all connections.
+const SHARED_BYTES: usize = 4 << 20;
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The unauthenticated connections of one node.
+#[derive(Default)]
+pub(crate) struct Unauthenticated {
+    table: Rc<RefCell<Table>>,
+    last_warning: Cell<Option<Instant>>,
+}
+
+#[derive(Default)]
+struct Table {
+    queue: EvictionQueue<Entry>,
+    /// Bytes beyond [`FREE_BYTES`] by connection ID; no entry for zero.
+    charges: BTreeMap<u64, usize>,
+    charged_bytes: usize,
+    /// Sessions that hold a [`Ticket`]. Includes evicted sessions until their tasks have ended.
+    sessions: usize,
+}
+
+struct Entry {
+    accepted: Instant,
+    owner: Owner,
+}
+
+/// The means to close a connection.
+pub(super) enum Owner {
+    Handshake(AbortHandle),
+    Session(Weak<Session>),
+}
+
+/// Subjects a connection to the limits until it is dropped.
+pub(crate) struct Ticket {
+    table: Rc<RefCell<Table>>,
+    id: u64,
+    is_session: bool,
+}
+
+impl Table {
+    fn set_charge(&mut self, id: u64, bytes: usize) {
+        self.charged_bytes -= self.charges.remove(&id).unwrap_or(0);
+        if bytes > 0 && self.queue.get_mut(id).is_some() {
+            self.charges.insert(id, bytes);
+            self.charged_bytes += bytes;
+        }
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Entry> {
+        self.set_charge(id, 0);
+        self.queue.remove(id)
+    }
+}
+
+impl Unauthenticated {
+    pub(super) fn register(&self, peer: IpAddr, owner: Owner) -> Ticket {
+        let is_session = matches!(owner, Owner::Session(_));
+        let mut table = self.table.borrow_mut();
+        table.sessions += usize::from(is_session);
+        let id = table.queue.insert(peer, Entry { accepted: Instant::now(), owner });
+        Ticket { table: Rc::clone(&self.table), id, is_session }
+    }
+
+    /// Rate limit for warnings that any peer can trigger. True at most once a minute.
+    pub(crate) fn may_warn(&self, now: Instant) -> bool {
+        let is_due = self.last_warning.get().is_none_or(|last| now >= last + WARNING_INTERVAL);
+        if is_due {
+            self.last_warning.set(Some(now));
+        }
+        is_due
+    }
+}
+
+impl Ticket {
+    /// Passes the ticket of a finished handshake to its session, which inherits the deadline.
+    pub(super) fn transfer(mut self, session: &Rc<Session>) -> Self {
+        let mut table = self.table.borrow_mut();
+        match table.queue.get_mut(self.id) {
+            Some(entry) => entry.owner = Owner::Session(Rc::downgrade(session)),
+            None => session.kill(),
+        }
+        table.sessions += 1;
+        drop(table);
+        self.is_session = true;
+        self
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let mut table = self.table.borrow_mut();
+        table.sessions -= usize::from(self.is_session);
+        table.remove(self.id);
+    }
+}
+
+impl Gateway {
+    /// `maxclients` minus the number of authenticated clients.
+    pub(crate) fn free_client_slots(&self) -> usize {
+        let authenticated = self.sessions.len() - self.unauthenticated.table.borrow().sessions;
+        self.config.borrow().maxclients().saturating_sub(authenticated)
+    }
+
+    /// Evicts unauthenticated connections that exceed the free slots. Returns whether there were any.
+    pub(super) fn evict_unauthenticated(&self) -> bool {
+        let limit = self.free_client_slots() + self.observe.process().unauthenticated_reserve();
+        self.close_unauthenticated("too many connections", |table| table.queue.victim(limit))
+    }
+
+    /// Records that a connection buffers `bytes` of input, and enforces [`SHARED_BYTES`].
+    pub(super) fn charge_unauthenticated(&self, ticket: &Ticket, bytes: usize) {
+        ticket.table.borrow_mut().set_charge(ticket.id, bytes.saturating_sub(FREE_BYTES));
+        self.close_unauthenticated("too much buffered input", |table| {
+            let (oldest, _) = table.charges.first_key_value()?;
+            (table.charged_bytes > SHARED_BYTES).then_some(*oldest)
+        });
+    }
+
+    /// Enforces the input and output limits if `session` has never authenticated.
+    #[cold]
+    pub(crate) fn limit_unauthenticated(&self, session: &Session) {
+        let Some(ticket) = &*session.ticket.borrow() else { return };
+        if session.is_blocked() {
+            let is_open = |table: &mut Table| table.queue.get_mut(ticket.id).map(|_| ticket.id);
+            self.close_unauthenticated("replies are not read", is_open);
+        } else {
+            self.charge_unauthenticated(ticket, session.input_capacity());
+        }
+    }
+
+    /// Closes connections for as long as `select` names one. Returns whether it named any.
+    fn close_unauthenticated(
+        &self,
+        reason: &str,
+        select: impl Fn(&mut Table) -> Option<u64>,
+    ) -> bool {
+        let next = || {
+            let mut table = self.unauthenticated.table.borrow_mut();
+            let id = select(&mut table)?;
+            table.remove(id)
+        };
+        let rejected = &self.stats.connections_rejected;
+        let before = rejected.get();
+        while let Some(entry) = next() {
+            tracing::debug!(reason, "closed an unauthenticated connection");
+            rejected.set(rejected.get() + 1);
+            match entry.owner {
+                Owner::Handshake(handshake) => handshake.abort(),
+                Owner::Session(session) => session.upgrade().iter().for_each(|it| it.kill()),
+            }
+        }
+        rejected.get() > before
+    }
+}
+
+/// Enforces `authentication-timeout` until it is dropped.
+pub(crate) async fn enforce_authentication_timeout(gateway: Rc<Gateway>) {
+    loop {
+        sleep(TIMEOUT_CHECK_INTERVAL).await;
+        let Some(timeout) = gateway.config.borrow().authentication_timeout() else { continue };
+        gateway.close_unauthenticated("authentication timeout", |table| {
+            let (id, oldest) = table.queue.oldest()?;
+            (oldest.accepted.elapsed() >= timeout).then_some(id)
+        });
+    }
+}

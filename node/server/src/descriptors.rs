@@ -1,0 +1,130 @@
+//! Divides the process's file descriptors (`RLIMIT_NOFILE`) among their uses.
+//!
+//! Each listener is limited to its share, so a flood on one does not lock out the others. The share
+//! for files is also enforced directly, by [`Tcp::reserve_descriptors_from`]: connections of any kind
+//! cannot keep a node from opening its next segment.
+
+use quoris_config::Config;
+use quoris_consensus::Tcp;
+use quoris_gateway::process::UNAUTHENTICATED_RESERVE;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Standard streams, the log file, the OTLP exporter and the event loops outside the nodes.
+const PROCESS: usize = 16;
+/// Connections of the admin port, inbound and outbound.
+const ADMIN_MAX: usize = 512;
+/// Per node: segments, snapshots, metadata, listeners and event loops.
+const FILES_MIN: usize = 40;
+const FILES_MAX: usize = 256;
+/// Per node: connections to and from peers, including unauthenticated ones.
+const BUS_MAX: usize = 1024;
+
+/// The shares, in descriptors. All but `admin` are per node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DescriptorBudget {
+    limit: usize,
+    nodes: usize,
+    files: usize,
+    /// Zero without an admin port.
+    pub admin: usize,
+    /// Connections to and from peers.
+    pub bus: usize,
+    /// Unauthenticated client connections beyond `clients`.
+    pub unauthenticated: usize,
+    /// The highest possible `maxclients`.
+    pub clients: usize,
+}
+
+/// The limit on open files leaves no room for a single client.
+#[derive(Debug, thiserror::Error)]
+#[error("the process may open only {limit} files, too few to run {nodes} node(s); raise ulimit -n")]
+pub struct TooFewDescriptors {
+    limit: usize,
+    nodes: usize,
+}
+
+impl DescriptorBudget {
+    /// Raises the process's limit as far as `config` needs and the system allows, and divides it.
+    ///
+    /// # Errors
+    /// [`TooFewDescriptors`].
+    pub fn reserve(config: &Config) -> Result<Self, TooFewDescriptors> {
+        let nodes = usize::from(config.nodes());
+        let budget = Self::acquire(nodes, config.admin_port() > 0, config.maxclients());
+        if budget.clients == 0 {
+            return Err(TooFewDescriptors { limit: budget.limit, nodes });
+        }
+        Ok(budget)
+    }
+
+    /// The budget after trying to make room for `maxclients` clients on every node.
+    pub(crate) fn with_maxclients(self, maxclients: usize) -> Self {
+        Self::acquire(self.nodes, self.admin > 0, maxclients)
+    }
+
+    fn acquire(nodes: usize, has_admin: bool, maxclients: usize) -> Self {
+        let per_node = maxclients + FILES_MAX + BUS_MAX + UNAUTHENTICATED_RESERVE;
+        // Small values would scale the other shares down.
+        let wanted = PROCESS + ADMIN_MAX + nodes * per_node.max(4 * BUS_MAX);
+        let budget = Self::divide(raise_limit(wanted as u64) as usize, nodes, has_admin);
+        Tcp::reserve_descriptors_from(budget.limit.saturating_sub(nodes * budget.files));
+        budget
+    }
+
+    fn divide(limit: usize, nodes: usize, has_admin: bool) -> Self {
+        let admin = if has_admin { (limit / 8).min(ADMIN_MAX) } else { 0 };
+        let share = limit.saturating_sub(PROCESS + admin) / nodes;
+        let files = (share / 6).clamp(FILES_MIN, FILES_MAX);
+        let bus = (share / 3).min(BUS_MAX);
+        let unauthenticated = (share / 12).min(UNAUTHENTICATED_RESERVE);
+        let clients = share.saturating_sub(files + bus + unauthenticated);
+        Self { limit, nodes, files, admin, bus, unauthenticated, clients }
+    }
+
+    /// Lowers `maxclients` to what the budget allows.
+    pub(crate) fn limit_maxclients(&self, config: &mut Config) {
+        let (configured, effective) = (config.maxclients(), self.clients);
+        if effective < configured {
+            tracing::warn!(
+                configured,
+                effective,
+                "lowered maxclients to fit the limit on open files; raise ulimit -n"
+            );
+            let change = config.set(&[(b"maxclients", effective.to_string().as_bytes())], true);
+            change.expect("a lower positive value is valid");
+        }
+    }
+}
+
+/// Raises the soft limit towards `wanted` and returns the limit in force.
+fn raise_limit(wanted: u64) -> u64 {
+    let limit = getrlimit(Resource::Nofile);
+    let (current, maximum) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
+    if current >= wanted {
+        return current;
+    }
+    // Only a privileged process can raise the hard limit.
+    let attempts = [(wanted, maximum.max(wanted)), (wanted.min(maximum), maximum)];
+    let raised = attempts.into_iter().find(|(current, maximum)| {
+        let limit = Rlimit { current: Some(*current), maximum: Some(*maximum) };
+        setrlimit(Resource::Nofile, limit).is_ok()
+    });
+    raised.map_or(current, |(current, _)| current)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_never_exceed_the_limit() {
+        for limit in (0..5000).chain([65_536, 1 << 20]) {
+            for (nodes, has_admin) in [(1, false), (1, true), (3, true), (64, true)] {
+                let it = DescriptorBudget::divide(limit, nodes, has_admin);
+                let per_node = it.files + it.bus + it.unauthenticated + it.clients;
+                let total = PROCESS + it.admin + nodes * per_node;
+                assert!(it.clients == 0 || total <= limit, "{it:?}");
+            }
+        }
+    }
+}

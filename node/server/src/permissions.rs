@@ -1,0 +1,89 @@
+//! Keeps a node's files private to its user: mode 0600 for files and 0700 for directories.
+//!
+//! New files are covered by the process's umask, whichever code or library creates them. This module
+//! covers files that exist at startup: those of an earlier build, or restored from a copy.
+
+use std::fs::{self, Metadata, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use quoris_config::Config;
+use rustix::process::geteuid;
+
+const GROUP_AND_OTHERS: u32 = 0o077;
+const STICKY: u32 = 0o1000;
+
+/// What a node keeps in its data directory, apart from the directories of further nodes.
+const DATA: [&str; 7] = ["node.id", "lock", "formation", "aof", "meta", "snapshots", "journal"];
+
+/// Removes group and world access from the node's data, archive and log file. Failures are logged.
+pub(crate) fn restrict_existing(config: &Config) {
+    let archive = config.archive_dir();
+    restrict_directory(config.dir(), |path, name| {
+        let is_node =
+            name.strip_prefix("node-").is_some_and(|number| number.parse::<u16>().is_ok());
+        DATA.contains(&name) || is_node || archive.is_some_and(|archive| is_same(archive, path))
+    });
+    if let Some(archive) = archive {
+        // One directory per shard, named by the shard's ID.
+        restrict_directory(archive, |_, name| {
+            name.len() == 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+        });
+    }
+    if let Some(path) = config.logfile()
+        && let Ok(metadata) = fs::symlink_metadata(path)
+        && metadata.is_file()
+    {
+        restrict(path, &metadata);
+    }
+}
+
+/// Restricts the entries of `dir` that `is_ours` selects, recursively, and `dir` itself unless it is
+/// shared. `dir` defaults to the working directory, so it may well be `/tmp` or a home directory.
+fn restrict_directory(dir: &Path, is_ours: impl Fn(&Path, &str) -> bool) {
+    let Ok(metadata) = fs::metadata(dir) else { return };
+    let mut is_shared = metadata.mode() & STICKY != 0;
+    for path in entries(dir) {
+        // Follows a link: `aof`, for example, may lead to another disk.
+        let Ok(metadata) = fs::metadata(&path) else { continue };
+        if is_ours(&path, &path.file_name().unwrap_or_default().to_string_lossy()) {
+            restrict_tree(&path, &metadata);
+        } else {
+            is_shared |= metadata.is_dir() && metadata.mode() & GROUP_AND_OTHERS != 0;
+        }
+    }
+    if !is_shared {
+        restrict(dir, &metadata);
+    }
+}
+
+fn restrict_tree(path: &Path, metadata: &Metadata) {
+    restrict(path, metadata);
+    for entry in entries(path) {
+        if let Ok(metadata) = fs::symlink_metadata(&entry)
+            && !metadata.is_symlink()
+        {
+            restrict_tree(&entry, &metadata);
+        }
+    }
+}
+
+/// Leaves files of other users alone: the node may depend on its group's access to them, as on a
+/// Kubernetes volume.
+fn restrict(path: &Path, metadata: &Metadata) {
+    if metadata.mode() & GROUP_AND_OTHERS == 0 || metadata.uid() != geteuid().as_raw() {
+        return;
+    }
+    let mode = metadata.mode() & 0o7777 & !GROUP_AND_OTHERS;
+    if let Err(error) = fs::set_permissions(path, Permissions::from_mode(mode)) {
+        tracing::warn!(path = %path.display(), %error, "failed to restrict permissions");
+    }
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
+}

@@ -1,0 +1,132 @@
+//! Other users of the machine can read neither a node's files nor its passwords.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use quoris_tests::node::Node;
+use quoris_tests::tool::{cli, run, run_command};
+use quoris_tests::wire::{Wire, say, text};
+use quoris_tests::{binaries, wait};
+
+/// `path` and everything below it that group or others can access.
+fn exposed(path: &Path) -> Vec<PathBuf> {
+    let is_open = fs::metadata(path).is_ok_and(|it| it.permissions().mode() & 0o077 != 0);
+    let below = fs::read_dir(path).into_iter().flatten().flatten();
+    let below = below.flat_map(|entry| exposed(&entry.path()));
+    is_open.then(|| path.to_owned()).into_iter().chain(below).collect()
+}
+
+fn shown_by_ps(pid: u32) -> String {
+    fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap()
+}
+
+#[test]
+fn new_and_existing_files_are_private() {
+    let mut node = Node::prepare(&["sh", "-c", "umask 0; exec \"$@\"", "sh"], &[]);
+    let [archive, log, users] = ["archive", "node.log", "users.acl"].map(|it| node.dir().join(it));
+    fs::create_dir(&archive).unwrap();
+    fs::write(&users, "user ann on >secret\n").unwrap();
+    let [archive_dir, logfile, aclfile] = [&archive, &log, &users].map(|it| it.to_str().unwrap());
+    let flags = ["--archive-dir", archive_dir, "--logfile", logfile, "--aclfile", aclfile];
+    node.set_arguments(&[&flags[..], &["--archive-timeout", "1"]].concat());
+    node.restart();
+    for command in ["SET key value", "SAVE", "ACL SAVE"] {
+        assert_eq!(say(node.address(), command), "OK", "{command}");
+    }
+    wait::until("the log is archived", || fs::read_dir(&archive).unwrap().next());
+    let data = node.data();
+    let all_exposed = || [&data, &archive, &log, &users].map(|path| exposed(path)).concat();
+    assert_eq!(all_exposed(), [] as [PathBuf; 0]);
+
+    node.kill();
+    run("chmod", &["-R", "go+rX", data.to_str().unwrap(), archive_dir, logfile], "").success();
+    node.restart();
+    assert_eq!(all_exposed(), [] as [PathBuf; 0]);
+}
+
+#[test]
+fn a_shared_directory_keeps_its_mode() {
+    let mut node = Node::prepare(&[], &[]);
+    let (data, other) = (node.data(), node.data().join("other"));
+    fs::create_dir(&other).unwrap();
+    for dir in [&data, &other] {
+        fs::set_permissions(dir, Permissions::from_mode(0o755)).unwrap();
+    }
+    node.restart();
+    assert_eq!(exposed(&data), [data, other]);
+}
+
+#[test]
+fn passwords_are_read_from_files_and_stay_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let [password, conf] = ["password", "quoris.conf"].map(|name| dir.path().join(name));
+    fs::write(&password, "two words\n").unwrap();
+    let file = password.to_str().unwrap();
+    fs::write(&conf, format!("requirepass-file {file}\nmasterauth-file {file}\n")).unwrap();
+    // The configuration file has to be the first argument.
+    let launcher = format!("exec \"$0\" {} \"$@\"", conf.display());
+    let node = Node::start_by(&["sh", "-c", &launcher], &[]);
+    let address = node.address().to_string();
+
+    let mut wire = Wire::connect(node.address()).unwrap();
+    assert_eq!(text(&wire.call(&["AUTH", "two words"]).unwrap()), "OK");
+    let masterauth = wire.call(&["CONFIG", "GET", "masterauth"]).unwrap();
+    assert_eq!(text(&masterauth.as_slice().unwrap()[1]), "two words");
+    assert_eq!(text(&wire.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
+    assert!(!fs::read_to_string(&conf).unwrap().contains("two words"));
+    assert!(exposed(&conf).is_empty());
+
+    let ping = |variable: (&str, &str), flags: &[&str]| {
+        let mut command = Command::new(binaries::cli());
+        command.env(variable.0, variable.1).args(["ping", &address]).args(flags);
+        run_command(command, "").code
+    };
+    assert_eq!(ping(("QUORIS_PASSWORD_FILE", file), &[]), Some(0));
+    assert_eq!(ping(("QUORIS_PASSWORD", "wrong"), &["--password-file", file]), Some(0));
+    assert_eq!(ping(("QUORIS_PASSWORD_FILE", file), &["--password", "wrong"]), Some(3));
+}
+
+#[test]
+fn an_unusable_password_file_is_an_error() {
+    let two_lines = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&two_lines, "one\ntwo\n").unwrap();
+    for (file, problem) in [
+        ("/no/such/file", "No such file"),
+        ("/dev/null", "the file is empty"),
+        ("/dev/zero", "longer than 16 KiB"),
+        (two_lines.path().to_str().unwrap(), "more than one line"),
+    ] {
+        let node = Node::prepare(&[], &["--requirepass-file", file]).run_to_end();
+        assert!(node.code == Some(1) && node.stderr.contains(problem), "{node:?}");
+        let tool = cli(&["ping", "--password-file", file, "127.0.0.1:1"]);
+        assert!(tool.code == Some(2) && tool.stderr.contains(problem), "{tool:?}");
+    }
+    let both = Node::prepare(&[], &["--requirepass", "x", "--requirepass-file", "y"]).run_to_end();
+    assert!(both.stderr.contains("requirepass is also set"), "{both:?}");
+}
+
+#[test]
+fn passwords_on_the_command_line_are_masked() {
+    let flags = "--requirepass hunter2 --masterauth hunter3 --user ann on >hunter4 --maxclients 99";
+    let node = Node::start(&flags.split(' ').collect::<Vec<_>>());
+    let shown = shown_by_ps(node.pid().unwrap());
+    assert!(!shown.contains("hunter") && shown.contains("--maxclients\x0099"), "{shown}");
+    assert_eq!(say(node.address(), "AUTH hunter2"), "OK");
+    assert!(!node.log().contains("hunter"));
+
+    // The tool waits for this listener to answer.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    for flags in [&["-a", "hunter2"][..], &["-ahunter2"], &["--password=hunter2"]] {
+        let mut command = Command::new(binaries::cli());
+        let mut tool =
+            command.args(["ping", &address]).args(flags).stderr(Stdio::null()).spawn().unwrap();
+        let _connection = listener.accept().unwrap();
+        let shown = shown_by_ps(tool.id());
+        tool.kill().unwrap();
+        tool.wait().unwrap();
+        assert!(!shown.contains("hunter"), "{shown}");
+    }
+}
