@@ -161,7 +161,7 @@ getters! {
     /// Zero for never.
     busy_reply_threshold -> Duration = number("busy-reply-threshold") => milliseconds;
     latency_tracking -> bool = flag("latency-tracking");
-    cluster_slot_stats_enabled -> bool = flag("cluster-slot-stats-enabled");
+    cluster_slot_stats_enabled -> bool = words("cluster-slot-stats-enabled") => |words: &[String]| words != ["no"];
     latency_tracking_info_percentiles -> Vec<f64> =
         words("latency-tracking-info-percentiles") => percentiles;
     notify_keyspace_events -> KeyspaceEvents =

@@ -135,6 +135,8 @@ choices! {
         Notice = "notice",
         /// What an operator has to know.
         Warning = "warning",
+        /// No logging.
+        Nothing = "nothing",
     }
 }
 

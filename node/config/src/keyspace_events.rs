@@ -5,10 +5,10 @@ use std::str::FromStr;
 
 /// A set of event classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyspaceEvents(u16);
+pub struct KeyspaceEvents(u32);
 
 /// Letter and class, in the order in which Redis prints them.
-const LETTERS: [(char, KeyspaceEvents); 14] = [
+const LETTERS: [(char, KeyspaceEvents); 21] = [
     ('g', KeyspaceEvents::GENERIC),
     ('$', KeyspaceEvents::STRING),
     ('l', KeyspaceEvents::LIST),
@@ -19,10 +19,17 @@ const LETTERS: [(char, KeyspaceEvents); 14] = [
     ('e', KeyspaceEvents::EVICTED),
     ('t', KeyspaceEvents::STREAM),
     ('d', KeyspaceEvents::MODULE),
+    ('a', KeyspaceEvents::ARRAY),
+    ('n', KeyspaceEvents::NEW),
+    ('o', KeyspaceEvents(1 << 15)),
+    ('c', KeyspaceEvents(1 << 16)),
     ('K', KeyspaceEvents::KEYSPACE),
     ('E', KeyspaceEvents::KEYEVENT),
     ('m', KeyspaceEvents::KEY_MISS),
-    ('n', KeyspaceEvents::NEW),
+    ('S', KeyspaceEvents(1 << 17)),
+    ('T', KeyspaceEvents(1 << 18)),
+    ('I', KeyspaceEvents(1 << 19)),
+    ('V', KeyspaceEvents(1 << 20)),
 ];
 
 impl KeyspaceEvents {
@@ -50,12 +57,16 @@ impl KeyspaceEvents {
     pub const STREAM: Self = Self(1 << 10);
     /// `m`: keys that were asked for and do not exist.
     pub const KEY_MISS: Self = Self(1 << 11);
+    /// `a`: arrays, a type that Quoris does not have.
+    pub const ARRAY: Self = Self(1 << 12);
     /// `d`: modules.
     pub const MODULE: Self = Self(1 << 13);
     /// `n`: new keys.
     pub const NEW: Self = Self(1 << 14);
-    /// `A`: every class but misses and new keys.
-    pub const ALL: Self = Self(0b10_0111_1111_1100);
+    /// `A`: the classes `g$lshzxetda`.
+    pub const ALL: Self = Self(0b11_0111_1111_1100);
+    /// `o`, `c` and the subkey channels `STIV`: accepted, but never published.
+    pub const UNPUBLISHED: Self = Self(0b11_1111 << 15);
 
     /// True if any class of `events` is in the set.
     pub fn contains_any(self, events: KeyspaceEvents) -> bool {
@@ -72,7 +83,7 @@ impl KeyspaceEvents {
     }
 
     pub(super) fn from_bits(bits: i64) -> Self {
-        KeyspaceEvents(bits as u16)
+        KeyspaceEvents(bits as u32)
     }
 }
 
@@ -85,7 +96,9 @@ impl FromStr for KeyspaceEvents {
                 Some((_, class)) => *class,
                 None if letter == 'A' => KeyspaceEvents::ALL,
                 None => {
-                    return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into());
+                    return Err(
+                        "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".into()
+                    );
                 }
             };
             Ok(KeyspaceEvents(events.0 | class.0))

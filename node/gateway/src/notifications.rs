@@ -23,6 +23,8 @@ const UNASKED: [&str; 2] = ["object", "memory"];
 #[derive(Default)]
 pub(crate) struct Notifications {
     events: Cell<KeyspaceEvents>,
+    /// The directive's last value, so that a warning about it is logged once.
+    configured: Cell<KeyspaceEvents>,
     channel: RefCell<Vec<u8>>,
 }
 
@@ -53,6 +55,12 @@ impl Gateway {
     /// Obeys `notify-keyspace-events`.
     pub(crate) fn configure_notifications(&self) {
         let wanted = self.config.borrow().notify_keyspace_events();
+        if wanted.contains_any(KeyspaceEvents::UNPUBLISHED)
+            && self.notifications.configured.get() != wanted
+        {
+            tracing::warn!("notify-keyspace-events: o, c, S, T, I and V publish no events");
+        }
+        self.notifications.configured.set(wanted);
         let events = if wanted.is_on() { wanted } else { KeyspaceEvents::default() };
         self.notifications.events.set(events);
         let interests = self.shard.interests.get();

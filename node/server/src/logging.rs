@@ -106,6 +106,7 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Verbose => (LevelFilter::DEBUG, LevelFilter::INFO),
         LogLevel::Notice => (LevelFilter::INFO, LevelFilter::WARN),
         LogLevel::Warning => (LevelFilter::WARN, LevelFilter::ERROR),
+        LogLevel::Nothing => return Targets::new(),
     };
     let repetitive = if level == LogLevel::Debug { theirs } else { LevelFilter::ERROR };
     Targets::new()

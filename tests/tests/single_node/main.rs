@@ -3,6 +3,7 @@
 
 mod admin;
 mod command_table;
+mod differences;
 mod directives;
 mod dumps;
 mod functions;

@@ -35,7 +35,7 @@ fn new_and_existing_files_are_private() {
     for command in ["SET key value", "SAVE", "ACL SAVE"] {
         assert_eq!(say(node.address(), command), "OK", "{command}");
     }
-    wait::until("the log is archived", || fs::read_dir(&archive).unwrap().next());
+    wait::until("the log is archived", || fs::read_dir(&archive).unwrap().next()?.ok());
     let data = node.data();
     let all_exposed = || [&data, &archive, &log, &users].map(|path| exposed(path)).concat();
     assert_eq!(all_exposed(), [] as [PathBuf; 0]);

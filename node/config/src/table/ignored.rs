@@ -95,7 +95,7 @@ const DIRECTIVES: &[Directive] = &[
     integer("repl-diskless-sync-max-replicas", I32, 0, "Replicas to wait for.").ignored(RAFT),
     choice(
         "repl-diskless-load",
-        &["disabled", "on-empty-db", "swapdb"],
+        &["disabled", "on-empty-db", "swapdb", "flushdb"],
         "disabled",
         "Load without a dump on disk.",
     )

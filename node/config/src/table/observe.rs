@@ -67,10 +67,10 @@ const DIRECTIVES: &[Directive] = &[
         "Milliseconds from which an event is kept in `LATENCY`; 0 for none.",
     ),
     flag("latency-tracking", true, "Keep latency histograms of commands."),
-    flag(
+    special(
         "cluster-slot-stats-enabled",
-        false,
-        "Count what the keys of each slot cost, for `CLUSTER SLOT-STATS`.",
+        Kind::Choices { of: &["yes", "no", "cpu", "net", "mem"], default: "no" },
+        "Collect per-slot statistics for `CLUSTER SLOT-STATS`. Any value but `no` enables all of them.",
     ),
     special(
         "latency-tracking-info-percentiles",
@@ -85,6 +85,6 @@ const DIRECTIVES: &[Directive] = &[
     special(
         "notify-keyspace-events",
         Kind::KeyspaceEvents,
-        "Events about keys to publish: `K` and/or `E` for the channels, then `g$lshzxetdmn` for the classes, or `A` for most of them.",
+        "Events about keys to publish: `K` and/or `E` for the channels, then `g$lshzxetdmn` for the classes, or `A` for most of them. `o`, `c`, `a`, `S`, `T`, `I` and `V` are accepted but publish nothing.",
     ),
 ];

@@ -55,7 +55,7 @@ const DIRECTIVES: &[Directive] = &[
     .at_start(),
     integer(
         "repl-backlog-ttl",
-        (0, i32::MAX as i64),
+        (0, i64::MAX),
         3600,
         "Seconds for which it is kept what a Redis that follows the shard has missed, once none does. 0: for ever.",
     ),

@@ -15,6 +15,11 @@ use crate::spec::{Categories, Channels, Flags};
 
 const BITS: usize = u64::BITS as usize;
 
+/// The category and the commands of Redis 8.8's array type, which Quoris does not have. Rules that name
+/// them are kept but match nothing, so that ACL files can move in both directions.
+const ABSENT: &str = "@array arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
+                      arlastitems arlen armget armset arnext arop arring arscan arseek arset";
+
 /// One set of rights.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a right by itself")]
@@ -71,6 +76,8 @@ impl Selector {
             (self.all_channels, self.channels) = (true, Vec::new());
         } else if is("resetchannels") {
             (self.all_channels, self.channels) = (false, Vec::new());
+        } else if is("alldbs") {
+            // Valkey writes this for every user. All databases are always accessible here.
         } else if is("allcommands") || is("+@all") {
             self.begin(true, catalogue);
         } else if is("nocommands") || is("-@all") {
@@ -130,7 +137,9 @@ impl Selector {
 
     /// Adds commands or takes them away: by `@category`, by name, or by name and first word.
     fn change(&mut self, allow: bool, name: &str, catalogue: &Catalogue) -> Result<(), Mistake> {
-        if let Some(category) = name.strip_prefix('@') {
+        if ABSENT.split(' ').any(|absent| absent == name) {
+            // Only recorded, below.
+        } else if let Some(category) = name.strip_prefix('@') {
             let category = Categories::by_name(category).ok_or(Mistake::Unknown)?;
             for (number, listed) in catalogue.listed().iter().enumerate() {
                 if listed.is_in(category) {

@@ -26,6 +26,16 @@ pub(super) const CPU: Section = Section {
     lines: no_lines,
 };
 
+/// Always empty, as on a Redis without modules.
+pub(super) const MODULES: Section = Section {
+    name: "modules",
+    title: "Modules",
+    by_default: true,
+    fields: &[],
+    zeros: &[],
+    lines: no_lines,
+};
+
 /// The clock of least-recently-used keys has 24 bits of seconds.
 const LRU_CLOCK_MAX: u64 = (1 << 24) - 1;
 

@@ -45,6 +45,26 @@ pub(super) const SECTION: Section = Section {
     lines: steps,
 };
 
+pub(super) const HOTKEYS: Section = Section {
+    name: "hotkeys",
+    title: "Hotkeys",
+    by_default: true,
+    fields: &[],
+    zeros: &[],
+    lines: hotkeys,
+};
+
+/// Empty before the first `HOTKEYS START` and after `HOTKEYS RESET`. The overhead of tracking is not
+/// measured.
+fn hotkeys(facts: &Facts<'_>, out: &mut String) {
+    facts.gateway.end_search_if_due();
+    let hotkeys = &facts.gateway.observe.hotkeys;
+    if hotkeys.search.borrow().is_some() {
+        let active = u8::from(hotkeys.is_on());
+        let _ = write!(out, "hotkeys-tracking-active:{active}\r\nhotkeys-cmd-cpu-time:0\r\n");
+    }
+}
+
 fields! { FIELDS:
     "total_connections_received" => |facts| facts.gateway.stats.connections_received.get(),
     "total_commands_processed" => |facts| facts.gateway.stats.commands_processed.get(),

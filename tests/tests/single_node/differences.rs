@@ -1,0 +1,152 @@
+//! Directive values and `INFO` fields match Redis 8.8, or `docs/differences.md` lists the difference.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use quoris_tests::binaries::root;
+use quoris_tests::node::Node;
+use quoris_tests::oracle::Redis;
+use quoris_tests::wire::{Wire, ask, say, text};
+
+/// Directives that the test cannot change without losing its connection or affecting the machine.
+const UNTOUCHED: [&str; 9] = [
+    "port",
+    "bind",
+    "tls-port",
+    "requirepass",
+    "maxclients",
+    "maxmemory-clients",
+    "appendonly",
+    "oom-score-adj",
+    "oom-score-adj-values",
+];
+
+fn redis(arguments: &[&str]) -> Redis {
+    Redis::start_newest(arguments).expect("Redis 8.8 is installed by make tools")
+}
+
+/// The names in backticks under a heading of the manual page.
+fn listed(heading: &str) -> BTreeSet<String> {
+    let page = fs::read_to_string(root().join("docs/differences.md")).unwrap();
+    let section = page.split("\n## ").find(|section| section.starts_with(heading));
+    section.unwrap_or_default().split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+fn set(wire: &mut Wire, name: &str, value: &str) -> String {
+    text(&wire.call(&["CONFIG", "SET", name, value]).unwrap())
+}
+
+fn get(wire: &mut Wire, pattern: &str) -> BTreeMap<String, String> {
+    let reply = wire.call(&["CONFIG", "GET", pattern]).unwrap();
+    reply.as_slice().unwrap().chunks(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
+}
+
+/// Values to try: some of every kind, and those that Redis's error messages name.
+fn candidates(redis: &mut Wire, name: &str) -> Vec<String> {
+    let mut values = "yes no -1 0 1 1000 1mb 50% 2147483648".to_owned();
+    let error = set(redis, name, "-9223372036854775807");
+    if let Some((_, choices)) = error.split_once("following: ") {
+        values = choices.replace(',', "");
+    } else if let Some((_, range)) = error.split_once("between ") {
+        values = format!("{values} {range}");
+    } else if name == "notify-keyspace-events" {
+        "A g $ l s h z x e K E t m d n o c a S T I V KEA KEmnocSTIVagd g$lshzxetda"
+            .clone_into(&mut values);
+    }
+    values.split(' ').map(str::to_owned).collect()
+}
+
+#[test]
+fn directive_values_match_or_are_listed() {
+    let (node, server) = (Node::start(&[]), redis(&[]));
+    let [mut ours, mut theirs] =
+        [node.address(), server.address()].map(|it| Wire::connect(it).unwrap());
+    let (our_defaults, their_defaults) = (get(&mut ours, "*"), get(&mut theirs, "*"));
+    let listed = listed("Directive values");
+    let mut unlisted = Vec::new();
+    for (name, default) in &their_defaults {
+        if UNTOUCHED.contains(&name.as_str())
+            || listed.contains(&name.replace("ziplist", "listpack"))
+        {
+            continue;
+        }
+        if our_defaults.get(name) != Some(default) {
+            unlisted.push(format!("{name}: default {:?}, not {default:?}", our_defaults.get(name)));
+            continue;
+        }
+        for value in candidates(&mut theirs, name) {
+            if set(&mut theirs, name, &value) == "OK" {
+                let got = (set(&mut ours, name, &value), get(&mut ours, name));
+                if got != ("OK".to_owned(), get(&mut theirs, name)) {
+                    unlisted.push(format!("{name} {value}: {got:?}"));
+                }
+            }
+        }
+        for wire in [&mut ours, &mut theirs] {
+            set(wire, name, default);
+        }
+    }
+    assert!(unlisted.is_empty(), "{unlisted:#?}");
+    let events = "notify-keyspace-events";
+    assert_eq!(set(&mut ours, events, "?"), set(&mut theirs, events, "?"));
+}
+
+#[test]
+fn info_fields_match_or_are_listed() {
+    let (node, server) = (Node::start(&[]), redis(&[]));
+    let servers = [node.address(), server.address()];
+    for command in ["SET key value", "HOTKEYS START METRICS 1 CPU", "HOTKEYS STOP", "HOTKEYS RESET"]
+    {
+        let [ours, theirs] = servers.map(|address| {
+            assert_eq!(say(address, command), "OK");
+            say(address, "INFO hotkeys").lines().take(2).collect::<Vec<_>>().join(" ")
+        });
+        assert_eq!(ours, theirs, "after {command}");
+    }
+
+    let [ours, theirs] = servers.map(|address| {
+        say(address, "HOTKEYS START METRICS 1 CPU");
+        let mut names = BTreeSet::new();
+        for section in say(address, "INFO everything").split("# ").skip(1) {
+            let mut lines = section.lines();
+            let title = lines.next().unwrap().to_owned();
+            let fields = lines.filter_map(|line| Some(line.split_once(':')?.0));
+            // The lines of these sections depend on the commands run and on the build.
+            let fields = fields.filter(|_| !title.ends_with("stats") && title != "Modules");
+            names.extend(fields.chain([title.as_str()]).map(|it| (title.clone(), it.to_owned())));
+        }
+        names
+    });
+    let listed = listed("INFO fields");
+    let unlisted: Vec<_> = theirs
+        .difference(&ours)
+        .filter(|(section, field)| !listed.contains(section) && !listed.contains(field))
+        .collect();
+    assert!(unlisted.is_empty(), "{unlisted:#?}");
+}
+
+#[test]
+fn acl_files_saved_by_redis_and_valkey_load() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users.acl");
+    let flags = ["--aclfile", file.to_str().unwrap()];
+    for is_valkey in [false, true] {
+        fs::write(&file, "").unwrap();
+        let server = if is_valkey { Redis::start_valkey(&flags).unwrap() } else { redis(&flags) };
+        let mut rules = "on nopass (~b* +get) ~a* +@all".to_owned();
+        if !is_valkey {
+            rules.push_str(" -@array");
+            let commands = ask(server.address(), "ACL CAT array").unwrap();
+            rules
+                .extend(commands.as_slice().unwrap().iter().flat_map(|it| [" +".into(), text(it)]));
+        }
+        assert_eq!(say(server.address(), &format!("ACL SETUSER ann {rules}")), "OK");
+        assert_eq!(say(server.address(), "ACL SAVE"), "OK");
+
+        let node = Node::start(&flags);
+        for (request, is_allowed) in [("set a 1", true), ("get b", true), ("set b 1", false)] {
+            let reply = say(node.address(), &format!("ACL DRYRUN ann {request}"));
+            assert_eq!(reply == "OK", is_allowed, "{request}: {reply}");
+        }
+    }
+}
