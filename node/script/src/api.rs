@@ -166,6 +166,9 @@ pub(crate) fn clock(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     Ok(table)
 }
 
+/// `redis.log` truncates messages to this many bytes, as Redis does.
+const LOG_BYTES_MAX: usize = 1024;
+
 fn log(args: &MultiValue) -> core::result::Result<Plain, String> {
     if args.len() < 2 {
         return Err("redis.log() requires two arguments or more.".into());
@@ -175,13 +178,15 @@ fn log(args: &MultiValue) -> core::result::Result<Plain, String> {
         Value::Number(level) => *level as i64,
         _ => return Err("First argument must be a number (log level).".into()),
     };
-    let words: Vec<String> = args
-        .iter()
-        .skip(1)
-        .filter_map(bytes_of)
-        .map(|word| String::from_utf8_lossy(&word).into_owned())
-        .collect();
-    let message = words.join(" ");
+    let mut message = Vec::new();
+    for (at, word) in args.iter().skip(1).filter_map(bytes_of).enumerate() {
+        let separator = (at > 0).then_some(b' ');
+        message.extend(separator.into_iter().chain(word).take(LOG_BYTES_MAX - message.len()));
+        if message.len() == LOG_BYTES_MAX {
+            break;
+        }
+    }
+    let message = String::from_utf8_lossy(&message);
     match level {
         0 | 1 => tracing::debug!("script: {message}"),
         2 => tracing::info!("script: {message}"),

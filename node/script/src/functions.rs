@@ -3,7 +3,7 @@
 use mlua::{LuaString, Result as LuaResult, Table, Value};
 use quoris_engine::scripting::{Registered, ScriptFlags};
 
-use crate::machine::Outcome;
+use crate::machine::{MEMORY_BYTES_MAX, Outcome};
 use crate::meter::Ending;
 use crate::replies::string;
 
@@ -14,6 +14,9 @@ const UNKNOWN: &str = "ERR unknown error";
 /// The functions, or what the library did wrong.
 pub(crate) fn registered(outcome: &Outcome) -> Result<Vec<Registered>, String> {
     match outcome {
+        Outcome::Returned(Value::Table(list)) if description_bytes(list) > MEMORY_BYTES_MAX => {
+            Err(TOO_LARGE.into())
+        }
         Outcome::Returned(Value::Table(list)) => all(list).map_err(|error| error.to_string()),
         Outcome::Failed(Value::Table(error)) => Err(match string(error, "err") {
             Ok(Some(text)) => text.to_string_lossy(),
@@ -23,6 +26,13 @@ pub(crate) fn registered(outcome: &Outcome) -> Result<Vec<Registered>, String> {
         Outcome::Ended(_) => Err(TOO_LARGE.into()),
         Outcome::Returned(_) | Outcome::Said(_) | Outcome::Failed(_) => Err(UNKNOWN.into()),
     }
+}
+
+/// Total length of the descriptions. Functions can share one string in Lua, but each gets a copy.
+fn description_bytes(list: &Table) -> usize {
+    let functions = list.sequence_values::<Table>().flatten();
+    let descriptions = functions.filter_map(|function| string(&function, "description").ok()?);
+    descriptions.map(|text| text.as_bytes().len()).sum()
 }
 
 fn all(list: &Table) -> LuaResult<Vec<Registered>> {

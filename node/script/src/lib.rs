@@ -20,6 +20,7 @@
 //! budget. One that only reads has none, but can pause and be killed: see [`pauses`].
 
 mod api;
+mod buffer;
 mod bytecode;
 mod entrance;
 mod functions;

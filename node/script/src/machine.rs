@@ -26,6 +26,14 @@ pub(crate) const MEMORY_BYTES_MAX: usize = 256 << 20;
 const SHARED_BYTES_MAX: usize = 32 << 20;
 /// The most text of scripts that are kept compiled.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
+/// The longest script or library. The compiler runs without a memory limit, and Lua 5.1's lexer
+/// overflows on a long bracket of a gigabyte (CVE-2025-46819). `loadstring` is bounded by the memory
+/// limit of the calling script instead.
+const SOURCE_BYTES_MAX: usize = 64 << 20;
+/// Error messages that Lua creates outside a protected call, where a failed allocation terminates the
+/// process. Strings are interned, so creating one that already exists allocates nothing.
+const UNPROTECTED_MESSAGES: [&str; 3] =
+    ["C stack overflow", "cannot resume non-suspended coroutine", "error in error handling"];
 /// Steps of a library that registers its functions; Redis gives it half a second.
 const LOAD_STEPS_MAX: i64 = STEPS_MAX / 4;
 /// How much garbage is left between scripts: little enough to stay in the processor's cache.
@@ -75,7 +83,10 @@ impl Machine {
     /// A new one; `is_exact` if it is for one script only.
     pub(crate) fn new(is_exact: bool, terms: Terms) -> Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
+        // The collector only runs when the host calls it. In particular it never runs inside the
+        // parser, which leaves the chunk name unreferenced (CVE-2025-49844).
         lua.gc_stop();
+        lua.set_named_registry_value("unprotected messages", UNPROTECTED_MESSAGES)?;
         let meter = Rc::new(Meter::new(is_exact));
         let host = offers(&lua, &meter)?;
         let gate = Gate::new();
@@ -117,6 +128,10 @@ impl Machine {
     }
 
     fn compile_new(&mut self, script: &Script) -> Result<Anchor> {
+        if script.source.len() > SOURCE_BYTES_MAX {
+            let message = format!("the source is longer than {SOURCE_BYTES_MAX} bytes");
+            return Err(mlua::Error::SyntaxError { message, incomplete_input: false });
+        }
         let name = if script.part == Part::Whole { "@user_script" } else { "@user_function" };
         let chunk = self.lua.load(script.program()).set_name(name);
         let function = chunk.set_mode(ChunkMode::Text).into_function()?;

@@ -88,7 +88,8 @@ fn random(meter: &Meter, args: &MultiValue) -> core::result::Result<f64, String>
             if lower > upper {
                 return Err(complaint(2, "random", "interval is empty"));
             }
-            Ok(libm::floor(fraction * (upper - lower + 1) as f64) + lower as f64)
+            Ok(libm::floor(fraction * upper.wrapping_sub(lower).wrapping_add(1) as f64)
+                + lower as f64)
         }
         _ => Err("wrong number of arguments".into()),
     }

@@ -11,7 +11,6 @@ use std::cell::{Cell, RefCell};
 use quoris_resp::Protocol;
 
 use crate::libraries::JsonSettings;
-use crate::machine::MEMORY_BYTES_MAX;
 
 /// What an interpreter can do in a second or two. Libraries have a part of it to register their
 /// functions; how much a script may use up is a setting of its shard.
@@ -94,18 +93,12 @@ impl Meter {
         self.charge((bytes / BYTES_PER_STEP) as i64)
     }
 
-    /// A step of making something that is so many bytes long already.
+    /// Charges one step of a library function.
     ///
     /// # Errors
-    /// That it is too much.
-    pub(crate) fn afford(&self, bytes: usize) -> Result<(), &'static str> {
-        if self.charge(1) {
-            Err("budget")
-        } else if bytes > MEMORY_BYTES_MAX {
-            Err("not enough memory")
-        } else {
-            Ok(())
-        }
+    /// The script has been ended.
+    pub(crate) fn step(&self) -> Result<(), &'static str> {
+        if self.charge(1) { Err("budget") } else { Ok(()) }
     }
 
     /// How many steps were used.

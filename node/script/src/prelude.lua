@@ -204,7 +204,7 @@ for _, name in ipairs {"assert", "error", "ipairs", "rawequal", "select", "type"
   globals[name] = _G[name]
 end
 globals.tonumber = toll(tonumber, "texts")
-globals.unpack = toll(unpack, "results")
+globals.unpack = toll(unpack, "unpacked")
 
 -- Coroutines get a count of instructions of their own; making one costs the difference.
 local function spend(steps)

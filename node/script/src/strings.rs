@@ -8,6 +8,7 @@ use std::rc::Rc;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::api::{integer, text};
+use crate::buffer::Buffer;
 use crate::libraries::{Answer, Native, library};
 use crate::machine::MEMORY_BYTES_MAX;
 use crate::meter::Meter;
@@ -168,18 +169,15 @@ fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
         if args.get(3).is_none_or(Value::is_nil) { i64::MAX } else { integer(args, 3, "gsub")? };
     let (pattern, is_anchored) = anchored(pattern);
     let mut matcher = Matcher::new(meter, subject, pattern);
-    let (mut out, mut at, mut count) = (Vec::new(), 0, 0_i64);
+    let (mut out, mut at, mut count) = (Buffer::default(), 0, 0_i64);
     while count < most {
         let Some(whole) = matcher.find(at, is_anchored)? else { break };
         count += 1;
-        out.extend_from_slice(&subject[at..whole.0]);
+        out.append(&subject[at..whole.0])?;
         expand(&matcher, subject, whole, &replacement, &mut out)?;
-        if out.len() > MEMORY_BYTES_MAX {
-            return Err("not enough memory".into());
-        }
         at = whole.1;
         if whole.1 == whole.0 {
-            out.extend(subject.get(at));
+            out.append(subject.get(at..=at).unwrap_or_default())?;
             at += 1;
         }
         if at > subject.len() || is_anchored {
@@ -189,9 +187,9 @@ fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
             return Err("budget".into());
         }
     }
-    out.extend_from_slice(subject.get(at..).unwrap_or_default());
+    out.append(subject.get(at..).unwrap_or_default())?;
     meter.charge_bytes(out.len());
-    Ok(MultiValue::from_iter([Value::String(lua.create_string(out)?), Value::Number(count as f64)]))
+    Ok(MultiValue::from_iter([out.into_value(lua)?, Value::Number(count as f64)]))
 }
 
 /// Appends the replacement of one match: `%1` is a capture, `%0` all of it.
@@ -200,25 +198,25 @@ fn expand(
     subject: &[u8],
     whole: (usize, usize),
     replacement: &[u8],
-    out: &mut Vec<u8>,
+    out: &mut Buffer,
 ) -> Answer<()> {
     let mut bytes = replacement.iter().copied();
     while let Some(byte) = bytes.next() {
         if byte != b'%' {
-            out.push(byte);
+            out.append(&[byte])?;
             continue;
         }
         let found = match bytes.next().unwrap_or(0) {
             b'0' => Capture::Text(whole.0, whole.1),
             digit @ b'1'..=b'9' => matcher.capture(usize::from(digit - b'1'), whole)?,
             other => {
-                out.push(other);
+                out.append(&[other])?;
                 continue;
             }
         };
         match found {
-            Capture::Text(start, end) => out.extend_from_slice(&subject[start..end]),
-            Capture::Position(place) => out.extend_from_slice(place.to_string().as_bytes()),
+            Capture::Text(start, end) => out.append(&subject[start..end])?,
+            Capture::Position(place) => out.append(place.to_string().as_bytes())?,
         }
     }
     Ok(())

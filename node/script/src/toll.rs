@@ -31,6 +31,8 @@ enum Rate {
     Joined = 3,
     /// Putting the table in order.
     Sorted = 4,
+    /// Like `Results`, after checking the range of `unpack` for overflow.
+    Unpacked = 5,
 }
 
 /// `native`, a function of C without upvalues, which charges `meter` at the rate called `rate`.
@@ -41,6 +43,7 @@ pub(crate) fn toll(lua: &Lua, meter: &Rc<Meter>, native: Function, rate: &str) -
         "moved" => Rate::Moved,
         "joined" => Rate::Joined,
         "sorted" => Rate::Sorted,
+        "unpacked" => Rate::Unpacked,
         _ => return Err(Error::runtime("no such rate")),
     };
     let meter = Rc::as_ptr(meter).cast_mut().cast::<c_void>();
@@ -69,10 +72,31 @@ unsafe extern "C-unwind" fn tolled(state: *mut ffi::lua_State) -> c_int {
             ffi::lua_pushstring(state, c"budget".as_ptr());
             ffi::lua_error(state);
         }
+        if rate == Rate::Unpacked as ffi::lua_Integer && unpack_range_overflows(state) {
+            ffi::luaL_error(state, c"too many results to unpack".as_ptr());
+        }
         let results = native(state);
         let bytes = texts(state, -results, -1);
         meter.charge((bytes / BYTES_PER_STEP) as i64 + i64::from(results));
         results
+    }
+}
+
+/// Whether the number of results of `unpack(table, first, last)` does not fit a C `int`.
+///
+/// Lua 5.1 tests for this after a signed overflow, a test that the C compiler removes
+/// (CVE-2025-46817). The arguments are converted exactly as Lua converts them, with the same errors.
+///
+/// # Safety
+/// The stack holds the arguments of the call. A Lua error may leave the function.
+unsafe fn unpack_range_overflows(state: *mut ffi::lua_State) -> bool {
+    // SAFETY: as the caller promises; an index past the last argument is acceptable to Lua.
+    unsafe {
+        ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
+        let len = ffi::lua_objlen(state, 1) as ffi::lua_Integer;
+        let first = ffi::luaL_optinteger(state, 2, 1) as c_int;
+        let last = ffi::luaL_optinteger(state, 3, len) as c_int;
+        i64::from(last) - i64::from(first) >= i64::from(c_int::MAX)
     }
 }
 

@@ -72,14 +72,20 @@ unsafe fn push(state: *mut lua_State, rest: &mut &[u8]) {
             b'*' | b'>' => array(state, integer(line) as c_int, rest),
             b'+' => single(state, c"ok", || push_string(state, line)),
             b'-' => push_error(state, line),
-            b'_' => ffi::lua_pushnil(state),
             b'#' => ffi::lua_pushboolean(state, c_int::from(line == b"t")),
             b',' => single(state, c"double", || ffi::lua_pushnumber(state, double(line))),
             b'(' => single(state, c"big_number", || push_string(state, line)),
             b'=' => single(state, c"verbatim_string", || verbatim(state, bulk(line, rest))),
             b'%' => single(state, c"map", || map(state, integer(line) as c_int, rest)),
             b'~' => single(state, c"set", || set(state, integer(line) as c_int, rest)),
-            _ => unreachable!("the engine writes no such reply: {kind}"),
+            b'|' => {
+                // Scripts do not see attributes: discard this one and push the reply it annotates.
+                map(state, integer(line) as c_int, rest);
+                ffi::lua_pop(state, 1);
+                push(state, rest);
+            }
+            // `_`, the null of RESP3.
+            _ => ffi::lua_pushnil(state),
         }
     }
 }
@@ -154,9 +160,9 @@ unsafe fn verbatim(state: *mut lua_State, bytes: &[u8]) {
     }
 }
 
-/// The type byte and the line behind it.
+/// The type byte and the line behind it. A command that sends no reply reads as null.
 fn next_line<'a>(rest: &mut &'a [u8]) -> (u8, &'a [u8]) {
-    let end = rest.iter().position(|byte| *byte == b'\r').expect("a reply ends its lines");
+    let Some(end) = rest.iter().position(|byte| *byte == b'\r') else { return (b'_', b"") };
     let (line, behind) = rest.split_at(end);
     *rest = &behind[2..];
     (line[0], &line[1..])

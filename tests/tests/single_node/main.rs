@@ -2,6 +2,7 @@
 //! get on with it.
 
 mod admin;
+mod advisories;
 mod command_table;
 mod directives;
 mod dumps;
@@ -14,6 +15,7 @@ mod protocol;
 mod replicaof;
 mod replicas;
 mod rows;
+mod script_safety;
 mod scripted;
 mod settings;
 mod shown;

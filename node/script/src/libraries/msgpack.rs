@@ -4,8 +4,9 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::{Answer, Fault, Native, as_number, on_room, one_string};
+use super::{Answer, Fault, Native, as_number, on_room, one};
 use crate::api::{integer, text};
+use crate::buffer::Buffer;
 use crate::meter::Meter;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -34,82 +35,79 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     if args.is_empty() {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
-    let mut out = Vec::new();
+    let mut out = Buffer::default();
     for value in args {
         encode(meter, value, 0, &mut out)?;
     }
     meter.charge_bytes(out.len());
-    one_string(lua, &out)
+    Ok(one(out.into_value(lua)?))
 }
 
-fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Vec<u8>) -> Answer<()> {
+fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> Answer<()> {
     // A table that stands in many places is written as often.
-    meter.afford(out.len())?;
+    meter.step()?;
     match value {
         Value::String(bytes) => {
             let bytes = bytes.as_bytes();
-            header(out, bytes.len(), Some((0xa0, 31)), Some(0xd9), 0xda);
-            out.extend_from_slice(&bytes);
+            header(out, bytes.len(), Some((0xa0, 31)), Some(0xd9), 0xda)?;
+            out.append(&bytes)?;
         }
-        Value::Boolean(truth) => out.push(if *truth { 0xc3 } else { 0xc2 }),
+        Value::Boolean(truth) => out.append(&[if *truth { 0xc3 } else { 0xc2 }])?,
         Value::Integer(_) | Value::Number(_) => {
-            encode_number(as_number(value).expect("it is one"), out);
+            encode_number(as_number(value).expect("it is one"), out)?;
         }
         Value::Table(table) if level < NESTING_MAX => encode_table(meter, table, level, out)?,
-        _ => out.push(0xc0),
+        _ => out.append(&[0xc0])?,
     }
     Ok(())
 }
 
 /// The shortest header for `len`: a few bits of the type byte, one byte, two or four.
-fn header(out: &mut Vec<u8>, len: usize, fix: Option<(u8, usize)>, byte: Option<u8>, word: u8) {
+fn header(
+    out: &mut Buffer,
+    len: usize,
+    fix: Option<(u8, usize)>,
+    byte: Option<u8>,
+    word: u8,
+) -> Answer<()> {
     match (fix, byte) {
-        (Some((base, max)), _) if len <= max => out.push(base | len as u8),
-        (_, Some(kind)) if len <= 0xff => out.extend([kind, len as u8]),
-        _ if len <= 0xffff => {
-            out.push(word);
-            out.extend((len as u16).to_be_bytes());
-        }
-        _ => {
-            out.push(word + 1);
-            out.extend((len as u32).to_be_bytes());
-        }
+        (Some((base, max)), _) if len <= max => out.append(&[base | len as u8]),
+        (_, Some(kind)) if len <= 0xff => out.append(&[kind, len as u8]),
+        _ if len <= 0xffff => tagged(out, word, &(len as u16).to_be_bytes()),
+        _ => tagged(out, word + 1, &(len as u32).to_be_bytes()),
     }
 }
 
-fn encode_number(number: f64, out: &mut Vec<u8>) {
+fn encode_number(number: f64, out: &mut Buffer) -> Answer<()> {
     let integer = number as i64;
     if integer as f64 != number || integer == i64::MAX {
         let short = number as f32;
-        if f64::from(short) == number {
-            out.push(0xca);
-            out.extend(short.to_be_bytes());
+        return if f64::from(short) == number {
+            tagged(out, 0xca, &short.to_be_bytes())
         } else {
-            out.push(0xcb);
-            out.extend(number.to_be_bytes());
-        }
-        return;
+            tagged(out, 0xcb, &number.to_be_bytes())
+        };
     }
     match integer {
-        -32..=0x7f => out.push(integer as u8),
-        0x80..=0xff => out.extend([0xcc, integer as u8]),
+        -32..=0x7f => out.append(&[integer as u8]),
+        0x80..=0xff => out.append(&[0xcc, integer as u8]),
         0x100..=0xffff => tagged(out, 0xcd, &(integer as u16).to_be_bytes()),
         0x1_0000..=0xffff_ffff => tagged(out, 0xce, &(integer as u32).to_be_bytes()),
         0x1_0000_0000.. => tagged(out, 0xcf, &integer.to_be_bytes()),
-        -0x80..-32 => out.extend([0xd0, integer as u8]),
+        -0x80..-32 => out.append(&[0xd0, integer as u8]),
         -0x8000..-0x80 => tagged(out, 0xd1, &(integer as i16).to_be_bytes()),
         -0x8000_0000..-0x8000 => tagged(out, 0xd2, &(integer as i32).to_be_bytes()),
         _ => tagged(out, 0xd3, &integer.to_be_bytes()),
     }
 }
 
-fn tagged(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
-    out.push(kind);
-    out.extend_from_slice(bytes);
+fn tagged(out: &mut Buffer, kind: u8, bytes: &[u8]) -> Answer<()> {
+    out.append(&[kind])?;
+    out.append(bytes)
 }
 
 /// A table is an array if its keys are 1 to the number of its elements.
-fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Vec<u8>) -> Answer<()> {
+fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Buffer) -> Answer<()> {
     let (mut len, mut largest, mut is_array) = (0_usize, 0.0_f64, true);
     for pair in table.pairs::<Value, Value>() {
         let (key, _) = pair?;
@@ -123,13 +121,13 @@ fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Vec<u8>) -
         }
     }
     if is_array && largest == len as f64 {
-        header(out, len, Some((0x90, 15)), None, 0xdc);
+        header(out, len, Some((0x90, 15)), None, 0xdc)?;
         for at in 1..=len {
             encode(meter, &table.raw_get(at)?, level + 1, out)?;
         }
         return Ok(());
     }
-    header(out, len, Some((0x80, 15)), None, 0xde);
+    header(out, len, Some((0x80, 15)), None, 0xde)?;
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
         encode(meter, &key, level + 1, out)?;

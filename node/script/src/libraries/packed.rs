@@ -4,8 +4,9 @@
 
 use mlua::{Lua, MultiValue, Value};
 
-use super::{Answer, Fault, Native, one, one_string};
+use super::{Answer, Fault, Native, one};
 use crate::api::{complaint, integer, number, text};
+use crate::buffer::Buffer;
 use crate::meter::Meter;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] =
@@ -115,29 +116,29 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     let args = &args;
     let format = text(args, 0, "pack")?;
     let mut format = Format::new(&format);
-    let (mut out, mut arg, mut position) = (Vec::new(), 1, 0);
+    let (mut out, mut arg, mut position) = (Buffer::default(), 1, 0);
     while let Some((option, mut size)) = format.next()? {
         let padding = format.padding(position, option, size);
         position += padding;
-        out.resize(out.len() + padding, 0);
+        out.append(&[0; INTEGER_BYTES_MAX][..padding])?;
         match option {
             _ if is_integer(option) => {
                 let value = number(args, arg, "pack")?;
                 let value = if value < 0.0 { value as i64 as u64 } else { value as u64 };
                 let mut bytes = value.to_le_bytes().to_vec();
                 bytes.resize(size, 0);
-                out.extend(format.ordered(bytes));
+                out.append(&format.ordered(bytes))?;
                 arg += 1;
             }
-            b'x' => out.push(0),
+            b'x' => out.append(&[0])?,
             b'f' => {
                 let value = number(args, arg, "pack")? as f32;
-                out.extend(format.ordered(value.to_le_bytes().to_vec()));
+                out.append(&format.ordered(value.to_le_bytes().to_vec()))?;
                 arg += 1;
             }
             b'd' => {
                 let value = number(args, arg, "pack")?;
-                out.extend(format.ordered(value.to_le_bytes().to_vec()));
+                out.append(&format.ordered(value.to_le_bytes().to_vec()))?;
                 arg += 1;
             }
             b'c' | b's' => {
@@ -145,9 +146,9 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
                 arg += 1;
                 size = if size == 0 { bytes.len() } else { size };
                 let piece = bytes.get(..size);
-                out.extend(piece.ok_or_else(|| complaint(arg + 1, "pack", "string too short"))?);
+                out.append(piece.ok_or_else(|| complaint(arg + 1, "pack", "string too short"))?)?;
                 if option == b's' {
-                    out.push(0);
+                    out.append(&[0])?;
                     size += 1;
                 }
             }
@@ -156,7 +157,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
         position += size;
     }
     meter.charge_bytes(out.len());
-    one_string(lua, &out)
+    Ok(one(out.into_value(lua)?))
 }
 
 fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {

@@ -4,7 +4,8 @@ use mlua::{Lua, MultiValue, Table, Value};
 
 use super::{DEPTH_MAX, Invalid, Settings, as_index};
 use crate::api::complaint;
-use crate::libraries::{Answer, as_number, on_room, one_string};
+use crate::buffer::Buffer;
+use crate::libraries::{Answer, as_number, on_room, one};
 use crate::meter::Meter;
 use crate::number;
 
@@ -12,16 +13,16 @@ pub(super) fn encode(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     if args.len() != 1 {
         return Err(complaint(1, "encode", "expected 1 argument").into());
     }
-    let mut encoder = Encoder { meter, settings: &meter.json, out: Vec::new() };
+    let mut encoder = Encoder { meter, settings: &meter.json, out: Buffer::default() };
     encoder.value(&args[0], 0)?;
     meter.charge_bytes(encoder.out.len() * 2);
-    one_string(lua, &encoder.out)
+    Ok(one(encoder.out.into_value(lua)?))
 }
 
 struct Encoder<'s> {
     meter: &'s Meter,
     settings: &'s Settings,
-    out: Vec<u8>,
+    out: Buffer,
 }
 
 fn refused(what: &str, why: &str) -> String {
@@ -31,17 +32,17 @@ fn refused(what: &str, why: &str) -> String {
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: i64) -> Answer<()> {
         // A table that stands in many places is written as often.
-        self.meter.afford(self.out.len())?;
+        self.meter.step()?;
         match value {
-            Value::String(text) => self.string(&text.as_bytes()),
+            Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(_) | Value::Number(_) => {
                 self.number(as_number(value).expect("it is one"))?;
             }
-            Value::Boolean(true) => self.out.extend_from_slice(b"true"),
-            Value::Boolean(false) => self.out.extend_from_slice(b"false"),
-            Value::Nil => self.out.extend_from_slice(b"null"),
+            Value::Boolean(true) => self.out.append(b"true")?,
+            Value::Boolean(false) => self.out.append(b"false")?,
+            Value::Nil => self.out.append(b"null")?,
             Value::LightUserData(pointer) if pointer.0.is_null() => {
-                self.out.extend_from_slice(b"null");
+                self.out.append(b"null")?;
             }
             Value::Table(table) => self.table(table, depth + 1)?,
             other => return Err(refused(other.type_name(), "type not supported").into()),
@@ -56,36 +57,36 @@ impl Encoder<'_> {
                     return Err(refused("number", "must not be NaN or Inf").into());
                 }
                 Invalid::Null => {
-                    self.out.extend_from_slice(b"null");
+                    self.out.append(b"null")?;
                     return Ok(());
                 }
                 Invalid::Written => {}
             }
         }
         let text = number::general(value, self.settings.precision.get() as usize);
-        self.out.extend_from_slice(text.as_bytes());
+        self.out.append(text.as_bytes())?;
         Ok(())
     }
 
-    fn string(&mut self, text: &[u8]) {
-        self.out.push(b'"');
+    fn string(&mut self, text: &[u8]) -> Answer<()> {
+        self.out.append(b"\"")?;
         for byte in text {
             match byte {
-                b'"' => self.out.extend_from_slice(b"\\\""),
-                b'\\' => self.out.extend_from_slice(b"\\\\"),
-                b'/' => self.out.extend_from_slice(b"\\/"),
-                0x08 => self.out.extend_from_slice(b"\\b"),
-                0x0c => self.out.extend_from_slice(b"\\f"),
-                b'\n' => self.out.extend_from_slice(b"\\n"),
-                b'\r' => self.out.extend_from_slice(b"\\r"),
-                b'\t' => self.out.extend_from_slice(b"\\t"),
+                b'"' => self.out.append(b"\\\"")?,
+                b'\\' => self.out.append(b"\\\\")?,
+                b'/' => self.out.append(b"\\/")?,
+                0x08 => self.out.append(b"\\b")?,
+                0x0c => self.out.append(b"\\f")?,
+                b'\n' => self.out.append(b"\\n")?,
+                b'\r' => self.out.append(b"\\r")?,
+                b'\t' => self.out.append(b"\\t")?,
                 0..=0x1f | 0x7f => {
-                    self.out.extend_from_slice(format!("\\u{byte:04x}").as_bytes());
+                    self.out.append(format!("\\u{byte:04x}").as_bytes())?;
                 }
-                _ => self.out.push(*byte),
+                _ => self.out.append(&[*byte])?,
             }
         }
-        self.out.push(b'"');
+        self.out.append(b"\"")
     }
 
     fn table(&mut self, table: &Table, depth: i64) -> Answer<()> {
@@ -98,14 +99,14 @@ impl Encoder<'_> {
     fn open_table(&mut self, table: &Table, depth: i64) -> Answer<()> {
         match self.array_len(table)? {
             Some(len) if len > 0 => {
-                self.out.push(b'[');
+                self.out.append(b"[")?;
                 for at in 1..=len {
                     if at > 1 {
-                        self.out.push(b',');
+                        self.out.append(b",")?;
                     }
                     self.value(&table.raw_get(at)?, depth)?;
                 }
-                self.out.push(b']');
+                self.out.append(b"]")?;
                 Ok(())
             }
             _ => self.object(table, depth),
@@ -133,30 +134,30 @@ impl Encoder<'_> {
     }
 
     fn object(&mut self, table: &Table, depth: i64) -> Answer<()> {
-        self.out.push(b'{');
+        self.out.append(b"{")?;
         let mut is_first = true;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
             if !is_first {
-                self.out.push(b',');
+                self.out.append(b",")?;
             }
             is_first = false;
             match &key {
-                Value::String(text) => self.string(&text.as_bytes()),
+                Value::String(text) => self.string(&text.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
-                    self.out.push(b'"');
+                    self.out.append(b"\"")?;
                     self.number(as_number(&key).expect("it is one"))?;
-                    self.out.push(b'"');
+                    self.out.append(b"\"")?;
                 }
                 other => {
                     let kind = other.type_name();
                     return Err(refused(kind, "table key must be a number or string").into());
                 }
             }
-            self.out.push(b':');
+            self.out.append(b":")?;
             self.value(&value, depth)?;
         }
-        self.out.push(b'}');
+        self.out.append(b"}")?;
         Ok(())
     }
 }

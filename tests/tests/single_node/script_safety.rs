@@ -1,0 +1,157 @@
+//! No script crashes or exhausts a node, either when it first runs or when the log is replayed.
+
+use quoris_resp::Reply;
+use quoris_tests::node::Node;
+use quoris_tests::wire::{Wire, say, text};
+
+/// Starts a node whose address space is limited, so that an unbounded allocation aborts it.
+fn limited_node() -> Node {
+    Node::start_by(&["prlimit", "--as=4000000000"], &["--enable-debug-command", "yes"])
+}
+
+fn call(node: &Node, words: &[&str]) -> Reply {
+    let reply = Wire::connect(node.address()).and_then(|mut wire| wire.call(words));
+    reply.unwrap_or_else(|error| panic!("{:.300}: {error}", words.join(" ")))
+}
+
+fn eval(node: &Node, script: &str) -> Reply {
+    call(node, &["EVAL", script, "0"])
+}
+
+#[track_caller]
+fn assert_error(reply: &Reply, expected: &str) {
+    assert!(reply.as_error().is_some_and(|error| error.contains(expected)), "{reply:?}");
+}
+
+/// CVE-2025-46817.
+#[test]
+fn unpack_rejects_a_range_that_overflows() {
+    let mut node = limited_node();
+    for range in [
+        "0, 2147483647",
+        "-2, 2147483647",
+        "-2147483648, 0",
+        "'0', '2147483647'",
+        "2147483648, 5",
+        "0.5, 6442450943",
+    ] {
+        let script = format!("redis.call('INCR', 'runs') return unpack({{}}, {range})");
+        assert_error(&eval(&node, &script), "too many results to unpack");
+    }
+    node.kill();
+    node.restart();
+    assert_eq!(say(node.address(), "GET runs"), "6");
+}
+
+#[test]
+fn library_functions_do_not_allocate_without_bound() {
+    const MANY: &str = "local s, t = ('x'):rep(1e7), {} for i = 1, 1000 do t[i] = s end ";
+    let node = limited_node();
+    for script in [
+        "return string.gsub(('x'):rep(1e6), '.+', ('%0'):rep(1e5))".to_owned(),
+        format!("{MANY} return struct.pack(('s'):rep(1000), unpack(t))"),
+        format!("{MANY} return cmsgpack.pack(unpack(t))"),
+    ] {
+        assert_error(&eval(&node, &script), "not enough memory");
+    }
+    assert!(eval(&node, &format!("{MANY} redis.log(redis.LOG_NOTICE, unpack(t))")).is_null());
+    let library = "#!lua name=large\n\
+        local text = 'x' for i = 1, 23 do text = text .. text end \
+        for i = 1, 1000 do redis.register_function{\
+        function_name = 'f' .. i, callback = function() end, description = text} end";
+    assert_error(
+        &call(&node, &["FUNCTION", "LOAD", library]),
+        "more memory than a script may have",
+    );
+}
+
+/// Lua allocates this error message outside any protected call.
+#[test]
+fn nested_coroutines_overflow_the_c_stack_with_no_memory_left() {
+    let script = "
+        local kept, count, threads = {}, 0, {}
+        for i = 1, 5000 do kept[i] = false end
+        for i = 1, 250 do
+            threads[i] = coroutine.create(function()
+                pcall(pcall, pcall, coroutine.yield)
+                coroutine.yield()
+                coroutine.resume(threads[i + 1])
+            end)
+            coroutine.resume(threads[i])
+        end
+        local pieces = {}
+        for i = 0, 26 do pieces[i] = i == 0 and 'x' or pieces[i - 1] .. pieces[i - 1] end
+        local function keep(piece) kept[count + 1] = piece .. (count + 0.5) count = count + 1 end
+        for i = 26, 0, -1 do while count < 4999 and pcall(keep, pieces[i]) do end end
+        coroutine.resume(threads[1])
+        return 1";
+    let node = limited_node();
+    eval(&node, script);
+    assert_eq!(say(node.address(), "PING"), "PONG");
+}
+
+#[test]
+fn every_reply_type_converts_to_a_lua_value() {
+    let node = limited_node();
+    assert_eq!(say(node.address(), "DEBUG SET-DISABLE-DENY-SCRIPTS 1"), "OK");
+    let sample = |protocol: u8, kind: &str| {
+        eval(
+            &node,
+            &format!("redis.setresp({protocol}) return redis.call('DEBUG', 'PROTOCOL', '{kind}')"),
+        )
+    };
+    assert_eq!(text(&sample(3, "attrib")), "Some real reply following the attribute");
+    for kind in
+        "string integer double bignum null array set map push verbatim true false".split(' ')
+    {
+        sample(2, kind);
+        sample(3, kind);
+    }
+    // Commands that are normally refused to scripts can send several replies.
+    for command in ["'SUBSCRIBE', 'a', 'b'", "'MONITOR'", "'MULTI'"] {
+        eval(&node, &format!("redis.setresp(3) return redis.pcall({command})"));
+    }
+    assert_eq!(say(node.address(), "PING"), "PONG");
+}
+
+/// Calls every function that scripts can reach with random boundary arguments. `SEEDS` sets the
+/// number of rounds.
+#[test]
+fn library_functions_survive_boundary_arguments() {
+    const NAMES: &str = "
+        local names = {}
+        for name, value in pairs(_G) do
+            if type(value) == 'function' then names[#names + 1] = name end
+            if type(value) == 'table' and name ~= '_G' and name ~= 'server' then
+                for field, member in pairs(value) do
+                    if type(member) == 'function' then names[#names + 1] = name .. '.' .. field end
+                end
+            end
+        end
+        return names";
+    const VALUES: &str = r"0, 1, -1, 0.5, 2^31 - 1, 2^31, -2^31, 2^32, 2^63, -2^63, 1e300, 1/0, 0/0,
+        '', 'a', '2147483647', '\0', '%', '%0', '[', '(', '%b', '%99.99f', 'c0', 'i0', '!64i32', '\221',
+        '[[', {}, {1, 2, 3}, {[2^31] = 1}, {{}}, true, cjson.null, type, function() end";
+    let node = limited_node();
+    assert_eq!(say(node.address(), "CONFIG SET script-steps-max 1000000"), "OK");
+    let names = eval(&node, NAMES);
+    let names: Vec<String> = names.as_slice().expect("a list").iter().map(text).collect();
+    assert!(names.len() > 100, "{names:?}");
+    let seeds = std::env::var("SEEDS").map_or(1, |seeds| seeds.parse().expect("a number"));
+    for seed in 1..=seeds {
+        // `insert` and `rep` do work in proportion to a numeric argument; other tests cover them.
+        for name in names.iter().filter(|name| !["table.insert", "string.rep"].contains(&&***name))
+        {
+            let script = format!(
+                "math.randomseed({seed}) for round = 1, 1000 do
+                    local values = {{{VALUES}}}
+                    local function any() return values[math.random(#values)] end
+                    local first = round % 2 == 0 and {{1, 2, 3}} or any()
+                    pcall(function() {name}(unpack({{first, any(), any(), any()}}, 1, round % 5)) end)
+                end"
+            );
+            eval(&node, &script);
+        }
+    }
+    assert!(!node.log().contains("panicked"), "{}", node.log());
+}
