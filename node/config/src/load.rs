@@ -206,6 +206,7 @@ impl Loader {
                 self.config.notices.push(notice);
             }
         }
+        self.config.notices.extend(self.config.durability_warning());
         let directory = self.config.dir().to_path_buf();
         self.config.set_directory(&absolute(&directory)?);
         Ok(self.config)

@@ -49,7 +49,22 @@ impl Config {
                 }
             }
         }
+        if change.includes("appendfsync") {
+            change.notices.extend(self.durability_warning());
+        }
         Ok(change)
+    }
+
+    /// A warning if `appendfsync` can lose acknowledged writes. The stock `redis.conf` sets
+    /// `everysec`, so the choice is often not deliberate.
+    pub(crate) fn durability_warning(&self) -> Option<String> {
+        (self.appendfsync() != crate::AppendFsync::Always).then(|| {
+            format!(
+                "appendfsync is '{}': acknowledged writes can be lost if a quorum of the shard loses \
+                 power. Set 'appendfsync always' (the default) to prevent this",
+                self.appendfsync().as_str()
+            )
+        })
     }
 
     /// Takes a change back that could not be put into effect.

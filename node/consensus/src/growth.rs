@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::types::{Membership, RaftId};
 
@@ -44,7 +44,7 @@ pub(crate) struct Growth {
     applied: u64,
     /// What `applied` was when the last snapshot was asked for.
     counted_from: u64,
-    sizes: Sizes,
+    sizes: watch::Receiver<Sizes>,
     /// Size of the newest snapshot.
     image: u64,
     /// A head start; none once the first snapshot was taken.
@@ -65,19 +65,19 @@ pub struct Sizes {
 }
 
 impl Growth {
-    pub(crate) fn new(me: RaftId, sizes: Sizes, due: mpsc::Sender<Due>) -> Self {
+    pub(crate) fn new(me: RaftId, sizes: watch::Receiver<Sizes>, due: mpsc::Sender<Due>) -> Self {
         let marks = VecDeque::new();
         Self { me, applied: 0, counted_from: 0, sizes, image: 0, ahead: 0, marks, due }
     }
 
     fn limit(&self) -> u64 {
-        self.sizes.snapshot_after.max(SNAPSHOT_RATIO * self.image)
+        self.sizes.borrow().snapshot_after.max(SNAPSHOT_RATIO * self.image)
     }
 
     /// An entry has been applied.
     pub(crate) fn add(&mut self, index: u64, payload_bytes: usize) {
         self.applied += ENTRY_BYTES + payload_bytes as u64;
-        let apart = self.sizes.snapshot_after / MARKS;
+        let apart = self.sizes.borrow().snapshot_after / MARKS;
         if self.marks.back().is_none_or(|(_, at)| self.applied - at >= apart) {
             self.marks.push_back((index, self.applied));
         }
@@ -103,8 +103,8 @@ impl Growth {
     pub(crate) fn saved(&mut self, index: u64, image_bytes: u64) {
         self.image = image_bytes;
         let mut upto = Some(index);
-        if self.sizes.kept > 0 {
-            let surplus = self.applied.saturating_sub(self.sizes.kept.max(image_bytes));
+        if self.sizes.borrow().kept > 0 {
+            let surplus = self.applied.saturating_sub(self.sizes.borrow().kept.max(image_bytes));
             let is_surplus = |(at, applied): &(u64, u64)| *at <= index && *applied <= surplus;
             let passed = self.marks.partition_point(is_surplus);
             upto = self.marks.drain(..passed).next_back().map(|(at, _)| at);
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn a_big_state_waits_for_more_log_and_keeps_more() {
         let (sender, mut due) = mpsc::channel(4);
-        let mut growth = Growth::new(1, sizes(10), sender);
+        let mut growth = Growth::new(1, watch::channel(sizes(10)).1, sender);
         let entry = (1 << 20) - ENTRY_BYTES as usize;
         (1..10).for_each(|index| growth.add(index, entry));
         assert_eq!(next(&mut due), None);
@@ -162,7 +162,7 @@ mod tests {
         let membership = Membership::new_with_defaults(vec![voters], []);
         let first = [9, 5, 3].map(|me| {
             let (sender, mut due) = mpsc::channel(4);
-            let mut growth = Growth::new(me, sizes(9), sender);
+            let mut growth = Growth::new(me, watch::channel(sizes(9)).1, sender);
             growth.take_turns(&membership);
             let entry = (1 << 20) - ENTRY_BYTES as usize;
             (1..100).find(|index| {

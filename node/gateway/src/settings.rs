@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quoris_cluster::{ClusterOptions, LocalAddress};
 use quoris_config::{self as config, AppendFsync, BusEncryption, Config};
-use quoris_consensus::{ArchiveOptions, Durability, Encryption, Timing};
+use quoris_consensus::{ArchiveOptions, Durability, Encryption, Sizes, Timing};
 use quoris_topology::EndpointType;
 
 use crate::connection::Ports;
@@ -27,6 +27,11 @@ pub fn durability_of(config: &Config) -> Durability {
 pub fn timing_of(config: &Config) -> Timing {
     let timeout = config.cluster_node_timeout().max(Duration::from_millis(8));
     Timing { heartbeat: timeout / 8, election_min: timeout / 2, election_max: timeout }
+}
+
+/// `snapshot-log-bytes` and `repl-backlog-size`.
+pub fn log_sizes_of(config: &Config) -> Sizes {
+    Sizes { snapshot_after: config.snapshot_log_bytes(), kept: config.repl_backlog_size() }
 }
 
 /// `archive-dir` and what goes with it.

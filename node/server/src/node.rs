@@ -17,12 +17,12 @@ use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{
     Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Offload, Peers, Pulse, Registry,
-    Scope, Secret, Sizes, Transport,
+    Scope, Secret, Transport,
 };
 use quoris_engine::Seeds;
 use quoris_gateway::settings::{
     addresses_of, archive_of, bus_port_of, cluster_options_of, durability_of, encryption_of,
-    timing_of,
+    log_sizes_of, timing_of,
 };
 use quoris_gateway::{Doors, Gateway, Parts, Ports, Tls};
 use quoris_shard::{
@@ -285,9 +285,6 @@ fn group_options(gateway: &Gateway) -> GroupOptions {
             },
             archive: archive_of(&config),
         },
-        sizes: Sizes {
-            snapshot_after: config.snapshot_log_bytes(),
-            kept: config.repl_backlog_size(),
-        },
+        sizes: log_sizes_of(&config),
     }
 }

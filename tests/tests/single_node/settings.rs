@@ -64,3 +64,62 @@ fn fewer_databases_never_hide_keys_or_stop_a_replay() {
     node.restart();
     assert_eq!(call(&node, "GET first"), "1");
 }
+
+#[test]
+fn an_encoding_limit_can_be_set_inside_a_transaction() {
+    let mut node = Node::start(&[]);
+    assert_eq!(call(&node, "ACL SETUSER limited on nopass ~* +@all -@admin +config"), "OK");
+    let mut wire = Wire::connect(node.address()).expect("it listens");
+    for line in [
+        "AUTH limited any",
+        "MULTI",
+        "HSET before a 1 b 2",
+        "CONFIG SET hash-max-ziplist-entries 1",
+        "CONFIG SET hash-max-listpack-value nonsense",
+        "CONFIG GET hash-max-listpack-entries",
+        "HSET after a 1 b 2",
+    ] {
+        wire.call(&line.split(' ').collect::<Vec<_>>()).expect("it answers");
+    }
+    let replies = wire.call(&["EXEC"]).expect("it answers");
+    let replies = replies.as_slice().expect("EXEC returns an array");
+    assert_eq!(text(&replies[1]), "OK");
+    assert!(text(&replies[2]).starts_with("ERR CONFIG SET failed"), "{replies:?}");
+    assert_eq!(text(&replies[3].as_slice().expect("a name and a value")[1]), "1");
+    node.kill();
+    node.restart();
+    assert_eq!(call(&node, "OBJECT ENCODING before"), "listpack");
+    assert_eq!(call(&node, "OBJECT ENCODING after"), "hashtable");
+}
+
+#[test]
+fn log_sizes_take_effect_without_a_restart() {
+    let node = Node::start(&["--aof-segment-size", "1mb"]);
+    assert_eq!(call(&node, "CONFIG SET repl-backlog-size 0 snapshot-log-bytes 1mb"), "OK");
+    let oldest_segment = || {
+        let files = std::fs::read_dir(node.data().join("aof")).expect("the log directory exists");
+        let names = files.flatten().map(|file| file.file_name());
+        names.filter(|name| name.as_encoded_bytes()[0].is_ascii_digit()).min()
+    };
+    let (first, value) = (oldest_segment(), "x".repeat(100_000));
+    assert!(first.is_some());
+    let mut written = 0;
+    wait::until("the first segment is purged", || {
+        // The default sizes purge nothing before 256 MiB.
+        if written < 100 {
+            assert_eq!(last(&node, &[&["SET", "key", &value]]), "OK");
+            written += 1;
+        }
+        (oldest_segment() != first).then_some(())
+    });
+}
+
+#[test]
+fn weaker_durability_is_logged_as_a_warning() {
+    let node = Node::start(&["--appendfsync", "everysec"]);
+    let is_logged = |value: &str| node.log().contains(&format!("appendfsync is '{value}'"));
+    assert_eq!(call(&node, "CONFIG SET appendfsync no"), "OK");
+    wait::until("both warnings are logged", || {
+        (is_logged("everysec") && is_logged("no")).then_some(())
+    });
+}

@@ -51,8 +51,7 @@ const DIRECTIVES: &[Directive] = &[
         (0, i64::MAX),
         256 * MIB,
         "Bytes of log that are kept although they are in a snapshot, or as many as that has if they are more: replicas that were away catch up from them. 0 keeps nothing. A Redis that follows the node gets as much of what it missed, up to 16 MiB.",
-    )
-    .at_start(),
+    ),
     integer(
         "repl-backlog-ttl",
         (0, i32::MAX as i64),

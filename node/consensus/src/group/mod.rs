@@ -97,6 +97,7 @@ struct Inner {
     heard: Heard,
     handover: handover::Handover,
     saving: SavingBoard,
+    sizes: watch::Sender<crate::Sizes>,
     archiving: Option<ArchiveBoard>,
     registration: Mutex<Option<Registration>>,
     fetching: rebuild::Fetching,
@@ -272,6 +273,12 @@ impl GroupHandle {
     /// How far the log is archived; none if it is not.
     pub fn archiving(&self) -> Option<Archiving> {
         self.0.archiving.as_ref().map(ArchiveBoard::now)
+    }
+
+    /// Changes the snapshot threshold and the log retention. The retention applies from the next
+    /// snapshot on.
+    pub fn set_log_sizes(&self, sizes: crate::Sizes) {
+        self.0.sizes.send_replace(sizes);
     }
 
     /// Changes what "written" means, from the next entry on. The topology

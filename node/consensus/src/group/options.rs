@@ -125,6 +125,15 @@ struct Parts {
     audience: Audience,
 }
 
+impl From<Setup> for GroupError {
+    fn from(problem: Setup) -> Self {
+        match problem {
+            Setup::Failed(error) => storage("read the snapshots")(error),
+            Setup::Gap(missing) => GroupError::Gap(missing),
+        }
+    }
+}
+
 impl GroupHandle {
     /// Brings `machine`, which must be empty, up from the newest snapshot and
     /// starts the group. It is reachable over the bus on return.
@@ -148,7 +157,8 @@ impl GroupHandle {
         let tags = CommittedTags::default();
         let Parts { lease, fault, store, images, audience, .. } = parts;
         let (tell, due) = mpsc::channel(DUE_MAX);
-        let growth = Growth::new(options.raft_id, options.sizes, tell);
+        let sizes = watch::Sender::new(options.sizes);
+        let growth = Growth::new(options.raft_id, sizes.subscribe(), tell);
         let mut sm = StateMachine::new(
             machine,
             tags.clone(),
@@ -157,11 +167,7 @@ impl GroupHandle {
             audience,
             fault.clone(),
         );
-        let recovered = sm.recover(store.purged(), |index| store.bytes_after(index)).await;
-        recovered.map_err(|problem| match problem {
-            Setup::Failed(error) => storage("read the snapshots")(error),
-            Setup::Gap(missing) => GroupError::Gap(missing),
-        })?;
+        sm.recover(store.purged(), |index| store.bytes_after(index)).await?;
         let saving = sm.saving();
         let stragglers = Stragglers::default();
         let started = run(&options, world, (&lease, &stragglers), &store, sm);
@@ -236,6 +242,7 @@ impl GroupHandle {
             heard,
             handover: Handover::default(),
             saving,
+            sizes,
             archiving: board,
             registration: Mutex::new(Some(registration)),
             fetching,

@@ -93,8 +93,11 @@ impl Parts {
     }
 
     fn machine(&self, images: ImageStore) -> StateMachine {
-        let growth =
-            Growth::new(1, Sizes { snapshot_after: u64::MAX, kept: 0 }, mpsc::channel(1).0);
+        let growth = Growth::new(
+            1,
+            tokio::sync::watch::channel(Sizes { snapshot_after: u64::MAX, kept: 0 }).1,
+            mpsc::channel(1).0,
+        );
         let machine = Rc::new(RefCell::new(Nothing));
         StateMachine::new(
             machine,

@@ -20,7 +20,9 @@ use crate::frontend::reads_count;
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::replies;
-use crate::settings::{addresses_of, cluster_options_of, durability_of, encryption_of};
+use crate::settings::{
+    addresses_of, cluster_options_of, durability_of, encryption_of, log_sizes_of,
+};
 use crate::subcommands;
 use crate::users::{self, Edit};
 
@@ -84,6 +86,9 @@ const SET: NodeCommand = NodeCommand::new(
     set,
 );
 
+/// The internal command that changes replicated settings.
+pub(crate) const SETTING_COMMAND: &str = "quoris.setting";
+
 /// Directives that say where clients are served.
 const MOVING: [&str; 3] = ["port", "tls-port", "bind"];
 /// The password of the default user, which the whole cluster has.
@@ -103,6 +108,15 @@ const LINES: &[&str] = &[
 ];
 
 fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let shard = &cx.gateway.shard;
+    // An earlier command of this transaction may have changed a replicated setting.
+    if cx.session.in_exec.get()
+        && shard.pending_settings.are_settled()
+        && shard.joined().is_some()
+        && shard.engine.try_borrow().is_ok()
+    {
+        shard.follow_settings();
+    }
     let patterns: Vec<_> = args.from(2).map(String::from_utf8_lossy).collect();
     let found = cx.gateway.config.borrow().get(patterns.iter().map(AsRef::as_ref));
     reply.map(found.len());
@@ -217,6 +231,24 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     }
     reply.ok();
     Ok(Outcome::Done)
+}
+
+/// Translates `CONFIG SET` into the log command that has the same effect, so that a transaction can
+/// run it in order with its other writes. `None` if a value is invalid or a directive is not fully
+/// replicated; the command then runs, or fails, like any other node command.
+pub(crate) fn as_replicated_write(config: &Config, args: &Args<'_>) -> Option<Vec<Vec<u8>>> {
+    let words: Vec<&[u8]> = args.from(2).collect();
+    let (pairs, []) = words.as_chunks::<2>() else { return None };
+    let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
+    let mut changed = config.clone();
+    changed.set(&pairs, false).ok()?;
+    let mut command = vec![SETTING_COMMAND.as_bytes().to_vec()];
+    for (name, _) in pairs {
+        let name = quoris_config::table::lookup(str::from_utf8(name).ok()?)?.name;
+        Settings::default().get(name)?;
+        command.extend([name.into(), changed.print(name)?.into_bytes()]);
+    }
+    Some(command)
 }
 
 /// Gives the default user another password, on all nodes.
@@ -340,6 +372,8 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
             return Err(SetError::failed("maxclients", reason));
         }
     }
+    gateway.shard.group().set_log_sizes(log_sizes_of(&config));
+    gateway.resize_backlog();
     if change.includes("loglevel") {
         gateway.observe.process().set_log_level(config.loglevel());
     }
@@ -363,7 +397,7 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
 /// The entry that changes the replicated settings among those that were changed; its name alone if
 /// there are none.
 fn replicated(change: &Change, config: &Config) -> Vec<Vec<u8>> {
-    let mut words = vec![b"quoris.setting".to_vec()];
+    let mut words = vec![SETTING_COMMAND.as_bytes().to_vec()];
     for name in Settings::NAMES.into_iter().filter(|name| change.includes(name)) {
         let value = config.print(name).expect("a replicated setting is a directive");
         words.extend([name.as_bytes().to_vec(), value.into_bytes()]);

@@ -9,7 +9,7 @@ pub(crate) mod client;
 pub(crate) mod cluster;
 mod command;
 mod commandlog;
-mod config;
+pub(crate) mod config;
 mod connection;
 mod debug;
 mod hello;

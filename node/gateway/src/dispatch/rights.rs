@@ -29,7 +29,7 @@ impl Runner<'_> {
         }
         let is_in_multi = session.is_in_multi();
         let Err(refusal) = self.gateway.check_rights(session, entry, args) else {
-            if is_in_multi && entry.role == Role::Queued {
+            if is_in_multi && matches!(entry.role, Role::Queued | Role::ConfigSet) {
                 // Options are looked at when it runs.
                 return None;
             }

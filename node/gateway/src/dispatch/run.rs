@@ -126,7 +126,9 @@ impl<'a> Runner<'a> {
         }
         if self.session.is_in_multi() {
             match entry.role {
-                Role::Queued | Role::Select => return self.queue(found, entry, input, output),
+                Role::Queued | Role::Select | Role::ConfigSet => {
+                    return self.queue(found, entry, input, output);
+                }
                 Role::Exec => return self.exec(entry, &args, output),
                 Role::Instant | Role::Free | Role::Watch => {}
             }

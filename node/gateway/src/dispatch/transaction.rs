@@ -3,19 +3,20 @@
 use quoris_engine::scripting::ReadsBecause;
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Run, Slot, error};
-use quoris_resp::{Writer, parse_i64};
+use quoris_resp::{Writer, encode_command, parse_i64};
 
 use super::chunk::Found;
 use super::route::slot_of;
 use super::run::{Runner, Step, Verdict};
 use super::silence;
+use crate::commands::config::{SETTING_COMMAND, as_replicated_write};
 use crate::flush;
 use crate::registry::{Entry, Handler, Keys, NodeCx, Role};
 use crate::replies;
 use crate::scripts::AsRead;
 use crate::session::Hold;
 use crate::transactions::{Conditions, Transaction, WatchedKey, may_touch, run_node};
-use crate::turn::{Kind, Request};
+use crate::turn::{Kind, Request, spans_of};
 
 /// What is to be done about EXEC, as far as watched keys go.
 enum Judgement {
@@ -103,10 +104,22 @@ impl Runner<'_> {
         let db = transaction.selects.unwrap_or_else(|| self.session.db.get());
         let (number, prepared) = (entry.number, found.prepared);
         let request = Request { args, encoded, number, db, prepared };
-        transaction.push(&request, kind, slot);
+        let config = self.gateway.config.borrow();
+        if entry.role == Role::ConfigSet
+            && let Some(words) = as_replicated_write(&config, &args)
+        {
+            let mut bytes = Vec::new();
+            encode_command(&mut bytes, words.iter().map(Vec::as_slice));
+            let spans = spans_of(&bytes);
+            let number = self.gateway.registry.number_of(&words[0]).expect("it is declared");
+            let args = Args::new(&bytes, &spans);
+            let request = Request { args, encoded: None, number, db, prepared: None };
+            transaction.push(&request, Kind::Write, None);
+        } else {
+            transaction.push(&request, kind, slot);
+        }
         transaction.is_held |= is_held;
         transaction.needs_room |= kind == Kind::Write && entry.has(Flags::DENYOOM);
-        let config = self.gateway.config.borrow();
         if entry.role == Role::Select {
             let count = config.databases() as u16;
             let number = parse_i64(&args[1]).and_then(|number| u16::try_from(number).ok());
@@ -359,7 +372,13 @@ impl Runner<'_> {
 
     /// Why a queued command is not run, if its client may not run it any more.
     fn refused_now(&self, request: &Request<'_>) -> Option<CommandError> {
-        let entry = self.gateway.registry.entry(request.number);
+        let registry = &self.gateway.registry;
+        let mut entry = registry.entry(request.number);
+        if entry.has(Flags::INTERNAL) && entry.command.spec.name == SETTING_COMMAND {
+            // The client sent CONFIG SET, so that is the permission it needs.
+            let is_config_set = |entry: &&Entry| entry.role == Role::ConfigSet;
+            entry = registry.entries().iter().find(is_config_set).expect("it is declared");
+        }
         self.gateway.refused_in_exec(self.session, entry, &request.args)
     }
 

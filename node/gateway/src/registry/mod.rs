@@ -53,6 +53,8 @@ pub(crate) enum Role {
     Exec,
     /// `SELECT`: those behind it run in another database.
     Select,
+    /// `CONFIG SET`: queued as a write if it changes only replicated settings.
+    ConfigSet,
 }
 
 impl Role {
@@ -63,6 +65,7 @@ impl Role {
             ("watch", None) => Role::Watch,
             ("quit" | "reset", None) => Role::Free,
             ("select", None) => Role::Select,
+            ("set", Some("config")) => Role::ConfigSet,
             _ => Role::Queued,
         }
     }

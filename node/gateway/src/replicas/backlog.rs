@@ -22,6 +22,12 @@ impl Backlog {
         self.end
     }
 
+    /// Changes the capacity, in bytes, and drops the oldest bytes that no longer fit.
+    pub(super) fn resize(&mut self, size: usize) {
+        self.size = size;
+        self.bytes.drain(..self.bytes.len().saturating_sub(size));
+    }
+
     /// The stream goes on.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.end += bytes.len() as u64;

@@ -94,11 +94,19 @@ impl Gateway {
             session.kill();
         }
         let end = self.shard.engine.borrow().feed().map(|feed| feed.end);
-        let size = self.config.borrow().repl_backlog_size().min(BACKLOG_BYTES_MAX);
         *replicas.backlog.borrow_mut() =
-            end.map_or_else(Backlog::default, |end| Backlog::new(size as usize, end));
+            end.map_or_else(Backlog::default, |end| Backlog::new(self.backlog_bytes(), end));
         replicas.marks.take();
         self.hear_messages();
+    }
+
+    /// Applies a changed `repl-backlog-size` to the PSYNC backlog.
+    pub(crate) fn resize_backlog(&self) {
+        self.replicas.backlog.borrow_mut().resize(self.backlog_bytes());
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        self.config.borrow().repl_backlog_size().min(BACKLOG_BYTES_MAX) as usize
     }
 
     /// A connection has ended.
