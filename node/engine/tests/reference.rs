@@ -15,9 +15,9 @@ cluster have [a page of their own](commands-node.md). A name, its arguments and 
 8.8; `since` is the release of Redis (or Valkey) that brought it. The last column says what a user
 of Redis would notice.
 
-Three things differ everywhere. Hashes, sets and sorted sets keep one order on all replicas, so
-that `HGETALL`, `SMEMBERS` and the like answer in the order of insertion rather than in that of a
-hash table. Decimal numbers are read without C's hexadecimal form. A reply that repeats elements is
+Three things differ everywhere. `HGETALL`, `SMEMBERS` and similar commands return elements in the
+same order on all replicas. That is insertion order until an element is deleted, and unspecified
+afterwards. Decimal numbers are read without C's hexadecimal form. A reply that repeats elements is
 limited to what the longest string may hold.
 
 This page is made from the declarations of the commands, which `COMMAND DOCS` answers from too.
