@@ -2,6 +2,7 @@
 //! get on with it.
 
 mod admin;
+mod advisories;
 mod command_table;
 mod differences;
 mod directives;
@@ -16,6 +17,7 @@ mod protocol;
 mod replicaof;
 mod replicas;
 mod rows;
+mod script_safety;
 mod scripted;
 mod secrets;
 mod settings;
