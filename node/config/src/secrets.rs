@@ -81,8 +81,8 @@ fn overwrite_arguments(secrets: &[&str]) -> Option<()> {
         }
     }
     // Fields 48 and 49 of proc_pid_stat(5) delimit the arguments. Field 2, the name, may contain spaces.
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(45);
+    let line = fs::read_to_string("/proc/self/stat").ok()?;
+    let mut fields = line.rsplit_once(')')?.1.split_ascii_whitespace().skip(45);
     let (start, end): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
     if end.checked_sub(start)? != arguments.len() as u64 {
         return None;

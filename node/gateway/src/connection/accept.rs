@@ -110,7 +110,7 @@ impl<T: Transport> Listener<T> {
         }
         let gateway = Rc::clone(gateway);
         let (abort, registration) = AbortHandle::new_pair();
-        let ticket = gateway.unauthenticated.register(peer.ip(), Owner::Handshake(abort));
+        let mut ticket = gateway.unauthenticated.register(peer.ip(), Owner::Handshake(abort));
         arriving.spawn_local(async move {
             let charge = |bytes| gateway.charge_unauthenticated(&ticket, bytes);
             let handshake = Abortable::new(gateway.tls.admit(stream, peer, charge), registration);
@@ -119,6 +119,7 @@ impl<T: Transport> Listener<T> {
             if gateway.free_client_slots() == 0 {
                 turn_away(&gateway, stream, replies::MAX_CLIENTS);
             } else {
+                ticket.tls_received = Some(stream.received());
                 enter(&gateway, stream, Arrival { name, ticket: Some(ticket), ..arrival });
             }
         });

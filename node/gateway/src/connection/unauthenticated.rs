@@ -63,6 +63,8 @@ pub(crate) struct Ticket {
     table: Rc<RefCell<Table>>,
     id: u64,
     is_session: bool,
+    /// Encrypted bytes received since the TLS handshake, if there was one.
+    pub(super) tls_received: Option<Rc<Cell<usize>>>,
 }
 
 impl Table {
@@ -86,7 +88,7 @@ impl Unauthenticated {
         let mut table = self.table.borrow_mut();
         table.sessions += usize::from(is_session);
         let id = table.queue.insert(peer, Entry { accepted: Instant::now(), owner });
-        Ticket { table: Rc::clone(&self.table), id, is_session }
+        Ticket { table: Rc::clone(&self.table), id, is_session, tls_received: None }
     }
 
     /// Rate limit for warnings that any peer can trigger. True at most once a minute.
@@ -152,7 +154,8 @@ impl Gateway {
             let is_open = |table: &mut Table| table.queue.get_mut(ticket.id).map(|_| ticket.id);
             self.close_unauthenticated("replies are not read", is_open);
         } else {
-            self.charge_unauthenticated(ticket, session.input_capacity());
+            let encrypted = ticket.tls_received.as_deref().map_or(0, Cell::get);
+            self.charge_unauthenticated(ticket, session.input_capacity().max(encrypted));
         }
     }
 

@@ -12,8 +12,10 @@
 //! What is to be sent is encrypted into records that lie here until the socket has taken them; only then
 //! is more accepted. So a client that does not read costs no more than one such load beside its output.
 
+use std::cell::Cell;
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use rustls::ServerConnection;
@@ -33,12 +35,19 @@ pub(in crate::connection) struct Encrypted<S> {
     has_more: bool,
     /// The peer has said its last word.
     is_over: bool,
+    received: Rc<Cell<usize>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
     /// Both ends have agreed on keys.
     pub(super) fn new(stream: S, tls: Box<ServerConnection>) -> Self {
-        Self { stream, tls, has_more: true, is_over: false }
+        Self { stream, tls, has_more: true, is_over: false, received: Rc::default() }
+    }
+
+    /// Counts the encrypted bytes received since the handshake: an upper bound on what rustls buffers
+    /// of incomplete records, which the session does not see.
+    pub(in crate::connection) fn received(&self) -> Rc<Cell<usize>> {
+        Rc::clone(&self.received)
     }
 
     /// Whom the client's certificate is for, if it has shown one. The handshake has checked it.
@@ -83,6 +92,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
             let mut arriving = ReadBuf::new(&mut room[RECORD_BYTES..]);
             ready!(Pin::new(&mut this.stream).poll_read(cx, &mut arriving))?;
             let end = RECORD_BYTES + arriving.filled().len();
+            this.received.set(this.received.get().saturating_add(end - RECORD_BYTES));
             this.is_over = end == RECORD_BYTES;
             let decrypted = this.decrypt(room, RECORD_BYTES, end);
             if this.tls.wants_write() {
