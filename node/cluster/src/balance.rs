@@ -42,7 +42,7 @@ pub(super) async fn keep_balance(cluster: Rc<Cluster>, group: GroupHandle) {
             last = (now, Instant::now());
         }
         let options = cluster.options();
-        let is_calm = last.1.elapsed() >= options.node_timeout * CALM;
+        let is_calm = last.1.elapsed() >= cluster.timing().failure_timeout() * CALM;
         if !options.balances_leaders || !is_calm || !group.is_leader() {
             continue;
         }

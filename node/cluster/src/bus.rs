@@ -8,9 +8,6 @@ use quoris_consensus::{Bus, Transport};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// How long calls under way may take to end.
-const FAREWELL: Duration = Duration::from_millis(500);
-
 /// The open endpoints.
 pub struct OpenBus {
     close: watch::Sender<bool>,
@@ -52,11 +49,11 @@ impl OpenBus {
         Ok(Self { close, endpoints })
     }
 
-    /// Stops listening, and waits a little for calls under way.
-    pub async fn close(mut self) {
+    /// Stops listening, and waits up to `limit` for calls under way.
+    pub async fn close(mut self, limit: Duration) {
         self.close.send_replace(true);
         let ended = async { while self.endpoints.join_next().await.is_some() {} };
-        if tokio::time::timeout(FAREWELL, ended).await.is_err() {
+        if tokio::time::timeout(limit, ended).await.is_err() {
             self.endpoints.shutdown().await;
         }
     }

@@ -106,7 +106,7 @@ impl Cluster {
         if node == self.formation.me() {
             return Health { is_connected: true, offset: self.shown_offset(), ..Health::default() };
         }
-        self.health.borrow().health(node, now.at, self.options().node_timeout)
+        self.health.borrow().health(node, now.at, self.timing().failure_timeout())
     }
 
     /// The connections of the bus, as far as they are used for pings.

@@ -7,7 +7,6 @@
 //! any other.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use quoris_consensus::ProposeError;
@@ -17,11 +16,6 @@ use tokio::time::{sleep, timeout};
 
 use super::Cluster;
 use super::pings::ping;
-
-/// How long the topology may take to agree, and this node to hear of it.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two attempts while nobody leads it.
-const PAUSE: Duration = Duration::from_millis(50);
 
 const UNDECIDED: &str = "the topology has no leader that answers: more of its voters have to be \
                          there. What was asked for may happen yet";
@@ -161,6 +155,7 @@ impl Cluster {
     /// Has a change recorded that may be applied twice.
     async fn agree(&self, change: &Change) -> Result<(), String> {
         let agreed = async {
+            let mut backoff = self.retry_backoff();
             loop {
                 match self.propose(change).await {
                     Ok(()) => return Ok(()),
@@ -169,10 +164,12 @@ impl Cluster {
                     }
                     Err(ProposeError::NotAppended { .. } | ProposeError::Unknown) => {}
                 }
-                sleep(PAUSE).await;
+                sleep(backoff.next_delay()).await;
             }
         };
-        timeout(PATIENCE, agreed).await.unwrap_or_else(|_| Err(UNDECIDED.to_owned()))
+        timeout(self.timing().quorum_timeout(), agreed)
+            .await
+            .unwrap_or_else(|_| Err(UNDECIDED.to_owned()))
     }
 
     /// Waits until this node's own copy of the record says so.
@@ -182,7 +179,7 @@ impl Cluster {
             // The sender lives as long as this node.
             while !is_so(&self.topology()) && changes.changed().await.is_ok() {}
         };
-        timeout(PATIENCE, seen).await.map_err(|_| UNDECIDED.to_owned())
+        timeout(self.timing().quorum_timeout(), seen).await.map_err(|_| UNDECIDED.to_owned())
     }
 }
 

@@ -7,20 +7,14 @@
 //! term, and an older one is ignored.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use quoris_consensus::{Announcement, GroupHandle, Role, Standing};
+use quoris_topology::format::Liveness;
 use quoris_topology::{Change, NodeId, ShardId, Term};
 use tokio::time::timeout;
 
 use super::{Cluster, Turn};
-
-/// A node that has not heard an announcement by then learns it from a ping.
-const PATIENCE: Duration = Duration::from_secs(1);
-
-/// A node that goes waits for so long for the others to hear of its successor.
-const FAREWELL: Duration = Duration::from_millis(500);
 
 /// Follows the shard's own group for as long as the node runs.
 pub(super) async fn follow_shard(cluster: Rc<Cluster>, group: GroupHandle) {
@@ -73,7 +67,8 @@ impl Cluster {
             self.tasks.spawn(async move {
                 let cluster_id = cluster.cluster_id();
                 let told = cluster.peers().announce(node.raft_id(), &cluster_id, news);
-                if let Ok(Err(error)) = timeout(PATIENCE, told).await {
+                // A node that misses the announcement learns the leader from the next ping.
+                if let Ok(Err(error)) = timeout(cluster.timing().rpc_timeout(), told).await {
                     tracing::debug!("announce leadership to node {node}: {error}");
                 }
             });
@@ -95,9 +90,13 @@ impl Cluster {
         let Some(leader) = successor else { return };
         let news = Announcement { shard: group.group().clone(), leader, term: standing.term };
         let (peers, cluster_id) = (self.peers(), self.cluster_id());
-        let told = self.others().into_iter().map(|node| {
+        let is_reachable = |node: &NodeId| self.health_of(*node).liveness != Liveness::Failed;
+        let told = self.others().into_iter().filter(is_reachable).map(|node| {
             let news = news.clone();
-            timeout(FAREWELL, peers.announce(node.raft_id(), &cluster_id, news))
+            timeout(
+                self.timing().shutdown_timeout(),
+                peers.announce(node.raft_id(), &cluster_id, news),
+            )
         });
         join_all(told).await;
     }

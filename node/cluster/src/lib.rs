@@ -71,10 +71,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quoris_consensus::{
-    self as consensus, GroupError, GroupHandle, GroupId, GroupOptions, LogKind, RaftId, Sizes,
-    Timing, Transport,
+    self as consensus, Backoff, GroupError, GroupHandle, GroupId, GroupOptions, LogKind, RaftId,
+    Sizes, Timing, Transport,
 };
 use quoris_storage::{Disk, Meta, MetaError};
 use quoris_topology::{
@@ -343,6 +344,26 @@ impl Cluster {
     /// Has this node talk to the others that way from now on.
     pub fn protect_bus(&self, encryption: consensus::Encryption) {
         self.peers.tls().set(encryption);
+    }
+
+    /// The node's timeouts.
+    pub fn timing(&self) -> Timing {
+        self.peers.timing()
+    }
+
+    /// A freshly seeded [`Timing::retry_backoff`].
+    pub fn retry_backoff(&self) -> Backoff {
+        self.peers.retry_backoff()
+    }
+
+    /// A freshly seeded [`Timing::background_backoff`].
+    pub fn background_backoff(&self) -> Backoff {
+        self.peers.background_backoff()
+    }
+
+    /// A freshly seeded backoff with other bounds.
+    pub fn backoff(&self, initial: Duration, max: Duration) -> Backoff {
+        Backoff::new(initial, max, self.peers.seed())
     }
 
     fn peers(&self) -> &consensus::Peers {

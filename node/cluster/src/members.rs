@@ -27,16 +27,6 @@ const LOOK: Duration = Duration::from_millis(250);
 /// Between two looks at who votes in the topology.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// A voter of the topology that has been silent for so long is replaced. A restart is shorter.
-const PATIENCE: Duration = Duration::from_secs(15);
-
-/// A group without a leader for so long may need one that has all of its log, and that may be a node that
-/// was removed. It leads for as long as it takes somebody else to catch up.
-const ORPHANED: Duration = Duration::from_secs(3);
-
-/// This node is in touch with the topology group if it has heard its leader since.
-const TOUCH: Duration = Duration::from_secs(1);
-
 /// Looks after the shard's members for as long as the node runs.
 pub(super) async fn keep_shard(cluster: Rc<Cluster>, group: GroupHandle) {
     keep(&cluster, &group, |cluster| {
@@ -78,7 +68,9 @@ async fn keep(
         }
         let wanted = if cluster.is_removed() {
             let silence = group.heard_leader().map_or(begun.elapsed(), |heard| heard.elapsed());
-            group.stand_back(now.is_ready || silence < ORPHANED);
+            // A removed node may be the only one with the complete log. It then leads until another
+            // member has caught up.
+            group.stand_back(now.is_ready || silence < cluster.timing().leaderless_timeout());
             // Others that were removed before are no better.
             let me = cluster.formation().me().raft_id();
             let topology = cluster.topology();
@@ -115,6 +107,7 @@ pub(super) async fn keep_record(cluster: Rc<Cluster>) {
     let Some(group) = cluster.topology_group() else { return };
     let mut standing = group.watch();
     let mut topology = cluster.changes();
+    let mut backoff = cluster.background_backoff();
     loop {
         topology.borrow_and_update();
         let is_ready = standing.borrow_and_update().is_ready;
@@ -124,7 +117,9 @@ pub(super) async fn keep_record(cluster: Rc<Cluster>) {
             && let Err(error) = cluster.propose(&change).await
         {
             tracing::debug!("record in the topology: {error}");
-            pause = LOOK;
+            pause = backoff.next_delay();
+        } else {
+            backoff.reset();
         }
         tokio::select! {
             changed = standing.changed() => if changed.is_err() { return },
@@ -143,7 +138,8 @@ impl Cluster {
         }
         let (topology, now) = (self.topology(), Instant::now());
         let health = self.health.borrow();
-        let is_alive = |node| health.silent_for(node, now) < PATIENCE;
+        let is_alive =
+            |node| health.silent_for(node, now) < self.timing().voter_replacement_timeout();
         // To weigh all nodes takes a while where there are many.
         let is_weighed = self.weighed.get() == Some(topology.epoch());
         if is_weighed && topology.voters().iter().all(|voter| is_alive(*voter)) {
@@ -168,7 +164,7 @@ impl Cluster {
     /// Whether the record that this node has is the one that counts, but for a moment.
     fn is_in_touch(&self) -> bool {
         let Some(group) = self.topology_group() else { return false };
-        let is_recent = |heard: Instant| heard.elapsed() < TOUCH;
+        let is_recent = |heard: Instant| heard.elapsed() < self.timing().leader_contact_timeout();
         group.is_leader() || group.heard_leader().is_some_and(is_recent)
     }
 }

@@ -1,7 +1,5 @@
 //! What a node is told about its part in a cluster.
 
-use std::time::Duration;
-
 use quoris_topology::{Address, EndpointType};
 
 /// The directives of the cluster.
@@ -17,9 +15,6 @@ pub struct ClusterOptions {
     pub require_full_coverage: bool,
     /// `cluster-balance-leaders`.
     pub balances_leaders: bool,
-    /// A node that is silent for longer has failed: `cluster-node-timeout`, but
-    /// at least two pings.
-    pub node_timeout: Duration,
 }
 
 /// Where the node thinks it is: what it listens at, or was told to announce.

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_consensus::{GroupHandle, RaftId};
@@ -20,9 +19,6 @@ use super::formation::remember_local_address;
 use super::removal::Notice;
 use super::reports::Report;
 use super::{Cluster, Moment, Progress, versions};
-
-/// Between two pings to the same node.
-const PERIOD: Duration = Duration::from_secs(1);
 
 /// What a node says about itself. Fields may be added; a release that does not
 /// know one skips it.
@@ -68,7 +64,7 @@ fn oldest() -> u32 {
 
 /// Pings for as long as the node runs.
 pub(super) async fn ping_all(cluster: Rc<Cluster>) {
-    let mut rounds = interval(PERIOD);
+    let mut rounds = interval(cluster.timing().ping_interval());
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
@@ -87,7 +83,7 @@ pub(super) async fn ping(cluster: Rc<Cluster>, node: NodeId) {
     let news = cluster.news(None);
     let cluster_id = cluster.cluster_id();
     let answer = cluster.peers().exchange(cluster.raft_id(), node.raft_id(), &cluster_id, news);
-    let answer = timeout(PERIOD, answer).await;
+    let answer = timeout(cluster.timing().rpc_timeout(), answer).await;
     let now = cluster.now();
     match answer {
         Ok(Ok(bytes)) => {
@@ -130,6 +126,7 @@ pub(super) async fn keep_address(cluster: Rc<Cluster>) {
 impl Cluster {
     /// A peer has sent a ping; the answer is this node's own news.
     pub(super) fn asked(&self, from: RaftId, at: IpAddr, news: &[u8]) -> Bytes {
+        self.peers().retry_now(from);
         if let Some(node) = self.node_id(from) {
             let offset = self.learn(node, news, false);
             self.health.borrow_mut().asked(node, offset, self.now());

@@ -1,7 +1,5 @@
 //! Changes of the topology on their way into its group, from any node.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use quoris_consensus::{GroupId, Proposal, ProposeError, RaftId, Stamp};
 use quoris_topology::{Change, Outcome};
@@ -11,12 +9,6 @@ use super::Cluster;
 
 /// The version of the rules for topology entries; goes with each.
 const ENGINE_VERSION: u32 = 1;
-/// A forwarded proposal that takes longer has an unknown outcome.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two attempts, at first …
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// … and at most.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// Proposes an encoded change to the topology group, which this node has to
@@ -58,10 +50,11 @@ impl Cluster {
         let Some(leader) = group.and_then(|group| group.leader()) else {
             return Err(ProposeError::NotAppended { leader: None });
         };
+        let limit = self.timing().quorum_timeout();
         let answer = if leader == self.raft_id() {
-            timeout(PATIENCE, self.propose_here(payload)).await
+            timeout(limit, self.propose_here(payload)).await
         } else {
-            timeout(PATIENCE, self.forward(leader, payload)).await
+            timeout(limit, self.forward(leader, payload)).await
         };
         answer.unwrap_or(Err(ProposeError::Unknown)).map(drop)
     }
@@ -74,7 +67,7 @@ impl Cluster {
     /// Proposes a change until it has taken effect or was refused, or nobody
     /// wants it any more. Only for changes that may be applied twice.
     pub(super) async fn insist(&self, change: &Change, is_wanted: impl Fn() -> bool) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = self.background_backoff();
         while is_wanted() {
             match self.propose(change).await {
                 Ok(()) => return,
@@ -85,8 +78,7 @@ impl Cluster {
                 }
                 Err(ProposeError::NotAppended { .. } | ProposeError::Unknown) => {}
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_delay()).await;
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Changes of users: whether there may be any, and who has heard of one.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use quoris_topology::NodeId;
@@ -13,8 +12,6 @@ use super::pings::ping;
 
 /// Nodes know entries about users from this revision on; an older one would stop at them.
 const SINCE_VERSION: u32 = 4;
-/// Between two questions to a node that has yet to hear of a change.
-const PAUSE: Duration = Duration::from_millis(5);
 
 impl Cluster {
     /// Whether every node of the cluster understands a change of users, or would have stopped at an
@@ -25,6 +22,7 @@ impl Cluster {
 
     /// Waits until all nodes that answer have the users of this number, or until `deadline`.
     pub async fn spread_users(self: &Rc<Self>, version: u64, deadline: Instant) {
+        let mut backoff = self.retry_backoff();
         loop {
             let missing = self.without_users(version);
             if missing.is_empty() || Instant::now() >= deadline {
@@ -35,7 +33,7 @@ impl Cluster {
             let asked = missing.into_iter().filter(is_free).map(|node| ping(Rc::clone(self), node));
             join_all(asked).await;
             if !self.without_users(version).is_empty() {
-                sleep(PAUSE).await;
+                sleep(backoff.next_delay()).await;
             }
         }
     }
@@ -43,7 +41,7 @@ impl Cluster {
     /// The nodes that answer and do not have these users yet.
     fn without_users(&self, version: u64) -> Vec<NodeId> {
         let (heard, health) = (self.heard_users.borrow(), self.health.borrow());
-        let (now, timeout) = (Instant::now(), self.options().node_timeout);
+        let (now, timeout) = (Instant::now(), self.timing().failure_timeout());
         let mut others = self.others();
         others.retain(|node| {
             health.health(*node, now, timeout).liveness == Liveness::Alive

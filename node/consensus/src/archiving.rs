@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_backoff::Backoff;
 use quoris_storage::{Archive, LogError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -106,15 +107,18 @@ type Behind = Option<Instant>;
 
 impl Archiver {
     /// Goes on until the group has stopped.
-    pub(crate) async fn run(self) {
-        let (mut behind, mut pause) = (None, LOOK);
+    pub(crate) async fn run(self, seed: u64) {
+        let (mut behind, mut backoff) = (None, Backoff::new(LOOK * 2, RETRY_MAX, seed));
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             let outcome = self.turn(&mut behind).await;
             self.board.ended(outcome.is_err());
-            pause = match outcome {
-                Ok(()) => LOOK,
+            let pause = match outcome {
+                Ok(()) => {
+                    backoff.reset();
+                    LOOK
+                }
                 Err(error) => {
-                    let pause = (pause * 2).min(RETRY_MAX);
+                    let pause = backoff.next_delay();
                     tracing::warn!("archive the log: {error}; trying again in {pause:?}");
                     pause
                 }

@@ -140,8 +140,8 @@ mod world;
 
 pub use archiving::{ArchiveOptions, Archiving};
 pub use bus::{
-    Admin, Announcement, Arrivals, Bus, Consignment, Interests, Messages, Parcels, ProposeError,
-    Receipts, Registry, Secret,
+    Admin, Admission, Announcement, Arrivals, Bus, Consignment, Interests, Messages, Parcels,
+    ProposeError, Receipts, Registry, Secret, UNAUTHENTICATED_MAX,
 };
 pub use group::{
     CopyWriter, GroupError, GroupHandle, GroupOptions, GroupStatus, LogKind, NotLeader, Role,
@@ -153,6 +153,7 @@ pub use machine::{Machine, Progress};
 pub use network::peers::Peers;
 pub use outcome::{Outcome, Outcomes};
 pub use pulse::Pulse;
+pub use quoris_backoff::Backoff;
 pub use quoris_storage::Stamp;
 pub use recovery::Recovery;
 pub use runtime::Scope;

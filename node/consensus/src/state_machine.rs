@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use quoris_backoff::Backoff;
 use send_wrapper::SendWrapper;
 use tokio::time::Instant;
 
@@ -39,9 +40,10 @@ const BREATH: Duration = Duration::from_millis(1);
 /// Between two looks whether the state may be looked at again.
 const BUSY: Duration = Duration::from_millis(1);
 
-/// Before a snapshot that has failed is tried again; doubled each time, up to the limit.
-const RETRY: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_mins(1);
+/// Delays between attempts to write a snapshot.
+pub(crate) fn snapshot_backoff(seed: u64) -> Backoff {
+    Backoff::new(Duration::from_secs(1), Duration::from_mins(1), seed)
+}
 
 /// Applies the log to a machine. Only ever used on the node thread, which
 /// `SendWrapper` checks; openraft wants it `Send`.
@@ -60,6 +62,7 @@ struct State {
     growth: RefCell<Growth>,
     images: ImageStore,
     saving: SavingBoard,
+    snapshot_backoff: RefCell<Backoff>,
 }
 
 /// Why a machine could not be brought up.
@@ -84,6 +87,7 @@ impl StateMachine {
         images: ImageStore,
         audience: Audience,
         fault: Fault,
+        snapshot_backoff: Backoff,
     ) -> Self {
         let state = State {
             machine,
@@ -92,6 +96,7 @@ impl StateMachine {
             growth: RefCell::new(growth),
             images,
             saving: SavingBoard::default(),
+            snapshot_backoff: RefCell::new(snapshot_backoff),
         };
         Self { state: SendWrapper::new(Rc::new(state)), tags, audience, fault }
     }
@@ -295,12 +300,15 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     /// A snapshot that cannot be written is no reason to stop: the log is still there, and
     /// another one will be written when there is room again.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let mut pause = RETRY;
         loop {
             let state = SendWrapper::new(self.state.upgrade().ok_or_else(stopped)?);
             let saving = state.saving.clone();
             saving.begun();
             let outcome = SendWrapper::new(write(&state)).await;
+            let pause = state.snapshot_backoff.borrow_mut().next_delay();
+            if !matches!(outcome, Err(Setback::Failed(_))) {
+                state.snapshot_backoff.borrow_mut().reset();
+            }
             drop(state);
             match outcome {
                 Ok(snapshot) => {
@@ -312,7 +320,6 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                     tracing::warn!("write a snapshot: {error}; trying again in {pause:?}");
                     saving.failed();
                     let _ = tokio::time::timeout(pause, saving.hurried()).await;
-                    pause = (pause * 2).min(RETRY_MAX);
                 }
             }
         }

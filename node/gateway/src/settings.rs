@@ -10,10 +10,6 @@ use quoris_topology::EndpointType;
 
 use crate::connection::Ports;
 
-/// A silent node counts as failed no sooner than this. A leader is replaced much
-/// sooner, which does not depend on what others think of it.
-const NODE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-
 /// `appendfsync`.
 pub fn durability_of(config: &Config) -> Durability {
     match config.appendfsync() {
@@ -65,7 +61,6 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
         },
         require_full_coverage: config.cluster_require_full_coverage(),
         balances_leaders: config.cluster_balance_leaders(),
-        node_timeout: config.cluster_node_timeout().max(NODE_TIMEOUT_MIN),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A leader that is cut off keeps its entries: they commit if its followers come back before
 //! another leader is elected, and are lost if not. Until then nobody knows, and clients should not
-//! wait for as long as a cable stays unplugged. So writes that have waited for [`PATIENCE`] are
+//! wait for as long as a cable stays unplugged. So writes that have waited for a failover's length are
 //! answered with "outcome unknown" if the lease cannot be renewed either; where it can, the
 //! majority is there and merely slow.
 
@@ -16,16 +16,14 @@ use crate::failing;
 use crate::gateway::Gateway;
 use crate::turn::Failure;
 
-/// How long a write may wait: as long as a request without a leader does.
-const PATIENCE: Duration = Duration::from_secs(3);
-
 /// How often somebody looks.
 const LOOK: Duration = Duration::from_millis(500);
 
 /// Looks for stranded writes, until it is dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     // What had been proposed at each of the last looks, the oldest first.
-    let mut proposed = VecDeque::from(vec![0; (PATIENCE.as_millis() / LOOK.as_millis()) as usize]);
+    let limit = gateway.cluster().timing().leaderless_timeout();
+    let mut proposed = VecDeque::from(vec![0; (limit.as_millis() / LOOK.as_millis()) as usize]);
     loop {
         sleep(LOOK).await;
         proposed.push_back(gateway.pending.borrow().newest());
@@ -50,5 +48,8 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
 
 async fn has_majority(gateway: &Gateway) -> bool {
     let group = gateway.shard.group();
-    matches!(timeout(PATIENCE, group.renew_lease()).await, Ok(Ok(())))
+    matches!(
+        timeout(gateway.cluster().timing().leaderless_timeout(), group.renew_lease()).await,
+        Ok(Ok(()))
+    )
 }

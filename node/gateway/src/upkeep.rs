@@ -8,7 +8,6 @@ use quoris_world::journal::Event;
 use tokio::time::{Instant, sleep};
 
 use crate::blocking::End;
-use crate::dispatch::LEADER_WAIT;
 use crate::gateway::Gateway;
 use crate::replies;
 use crate::session::Hold;
@@ -98,7 +97,7 @@ pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
 async fn see_off(gateway: Rc<Gateway>) {
     let group = gateway.shard.group();
     let mut standing = group.watch();
-    let end = Instant::now() + LEADER_WAIT;
+    let end = Instant::now() + gateway.cluster().timing().leaderless_timeout();
     while gateway.queues.need_leader() {
         if group.is_leader() {
             // What has come to their keys meanwhile was not tried for them.

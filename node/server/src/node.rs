@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quoris_cluster::{
     Addresses, Cluster, ClusterAdmin, ClusterOptions, Formation, Identity, OpenBus,
@@ -16,8 +15,8 @@ use quoris_cluster::{
 use quoris_config::Config;
 use quoris_consensus as consensus;
 use quoris_consensus::{
-    Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Offload, Peers, Pulse, Registry,
-    Scope, Secret, Transport,
+    Admission, Bus, BusTls, GroupError, GroupHandle, GroupOptions, LogKind, Offload, Peers, Pulse,
+    Registry, Scope, Secret, Transport,
 };
 use quoris_engine::Seeds;
 use quoris_gateway::settings::{
@@ -35,9 +34,6 @@ use quoris_world::{Exit, Stop, World};
 use tokio::task::JoinSet;
 
 use crate::error::StartError;
-
-/// How long a node that stops waits for another leader to take over.
-const HANDOVER: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
@@ -99,13 +95,15 @@ impl Node {
             scope: Scope::new(world.entropy.next_u64()),
             pulse,
         };
+        let admission = Admission::new(timing);
         let bus = OpenBus::open(&world.transport, &binds, bus_port, || Bus {
             secret: Some(secret.clone()),
             groups: groups.registry.clone(),
             admin: Rc::new(ClusterAdmin(Rc::clone(&cluster))),
             messages: Some(gateway.messages()),
             arrivals: Some(Rc::new(ShardArrivals(Rc::downgrade(&shard)))),
-            tls: groups.peers.tls().clone(),
+            peers: groups.peers.clone(),
+            admission: admission.clone(),
         });
         let bus = bus.await.map_err(|(address, source)| StartError::Bus { address, source })?;
         let mut tasks = JoinSet::new();
@@ -154,10 +152,12 @@ impl Node {
         // The sender lives as long as the node.
         let exit = stopped.wait_for(Option::is_some).await.map_or(None, |exit| *exit);
         let exit = exit.unwrap_or(Exit::Shutdown);
+        let timing = self.gateway.cluster().timing();
         if exit == Exit::Shutdown {
             // Whether somebody takes over or not, this node stops.
-            let _ = tokio::time::timeout(HANDOVER, self.gateway.cluster().hand_over_all()).await;
-            self.gateway.cluster().name_successor().await;
+            let cluster = self.gateway.cluster();
+            let _ = tokio::time::timeout(timing.handover_timeout(), cluster.hand_over_all()).await;
+            cluster.name_successor().await;
         }
         if exit != Exit::Failed {
             self.gateway.drain().await;
@@ -169,7 +169,7 @@ impl Node {
         if let Some(group) = group {
             group.shutdown().await;
         }
-        self.bus.close().await;
+        self.bus.close(timing.shutdown_timeout()).await;
         self.gateway.journal.note(Event::Stopped { reason: exit.as_str().to_owned() });
         exit
     }
@@ -189,7 +189,8 @@ fn know_cluster<T: Transport>(
     let book = Arc::new(addresses.clone());
     let encryption = encryption_of(config, formation.encrypts());
     let tls = BusTls::new(Some(formation.secret()), encryption, world.offload);
-    let peers = Peers::new(world.transport.clone(), book, Some(formation.secret()), tls);
+    let (transport, seed) = (world.transport.clone(), world.entropy.next_u64());
+    let peers = Peers::new(transport, book, Some(formation.secret()), tls, timing_of(config), seed);
     let cluster =
         Cluster::new(formation, options, (addresses, peers.clone()), world.engine_version, world)?;
     Ok((cluster, peers))

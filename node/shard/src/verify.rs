@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_cluster::Comparison;
-use quoris_consensus::{GroupHandle, LogPosition, RaftId};
+use quoris_consensus::{Backoff, GroupHandle, LogPosition, RaftId};
 use quoris_engine::version;
 use quoris_world::Exit;
 use tokio::sync::Notify;
@@ -224,15 +224,15 @@ async fn rebuild(shard: &Rc<Shard>, found: &Comparison) {
     shard.frontend().look_again();
     let group = shard.group();
     tokio::select! {
-        () = keep_out_of_office(&group, &found.right) => {}
-        () = fetch(&group, &found.right) => {}
+        () = keep_out_of_office(&group, &found.right, shard.cluster().retry_backoff()) => {}
+        () = fetch(&group, &found.right, shard.cluster().background_backoff()) => {}
     }
     tracing::warn!("starting again from the state of another replica");
     shard.stop.ask(Exit::Restart);
 }
 
 /// It may be elected meanwhile, for its log is as good as any.
-async fn keep_out_of_office(group: &GroupHandle, right: &[RaftId]) {
+async fn keep_out_of_office(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
     loop {
         for node in right {
             if group.is_leader()
@@ -241,12 +241,12 @@ async fn keep_out_of_office(group: &GroupHandle, right: &[RaftId]) {
                 tracing::warn!("hand leadership to {node:016x}: {error}");
             }
         }
-        sleep(GLANCE).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 
 /// Fetches a snapshot, and waits until this node's log reaches as far.
-async fn fetch(group: &GroupHandle, right: &[RaftId]) {
+async fn fetch(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
     let applied = || group.status().applied.map_or(0, |position| position.index);
     // Whatever snapshot this node has or is about to complete, the other one is newer.
     let wanted = applied();
@@ -263,6 +263,6 @@ async fn fetch(group: &GroupHandle, right: &[RaftId]) {
             }
             Err(error) => tracing::warn!("fetch the state of node {node:016x}: {error}"),
         }
-        sleep(LOOK).await;
+        sleep(backoff.next_delay()).await;
     }
 }

@@ -6,6 +6,7 @@
 )]
 
 mod backup;
+mod bus;
 mod crashes;
 mod failover;
 mod followers;

@@ -7,10 +7,11 @@ use quoris_proto::admin::admin_server::Admin as Service;
 use send_wrapper::SendWrapper;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use thiserror::Error;
 use tonic::{Request, Response, Status};
 
-use super::Caller;
+use super::admission::Caller;
 use crate::types::{GroupId, RaftId};
 
 /// "I lead this shard now."
@@ -116,8 +117,8 @@ impl Service for AdminService {
         &self,
         request: Request<wire::PingRequest>,
     ) -> Result<Response<wire::PingReply>, Status> {
-        let caller = request.extensions().get().copied();
-        let Caller(at) = caller.ok_or_else(|| Status::internal("a call from nowhere"))?;
+        let caller = request.extensions().get::<Arc<Caller>>().map(|caller| caller.source);
+        let at = caller.ok_or_else(|| Status::internal("a call from nowhere"))?;
         let wire::PingRequest { cluster_id, from, news } = request.into_inner();
         self.check(&cluster_id)?;
         let news = self.0.ping(from, at, news);

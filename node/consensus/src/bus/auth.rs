@@ -2,11 +2,14 @@
 //! every call and is compared in constant time.
 
 use std::fmt;
+use std::sync::Arc;
 
 use subtle::ConstantTimeEq;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
+
+use super::admission::Caller;
 
 const KEY: &str = "quoris-secret";
 
@@ -67,6 +70,12 @@ impl Gate {
     pub(super) fn new(secret: Option<Secret>) -> Self {
         Self(secret)
     }
+
+    /// Bytes that suffice for the HTTP/2 preface and the headers of a request with the secret.
+    pub(super) fn read_limit(&self) -> usize {
+        // HPACK's Huffman code has up to 19 bits for a printable character.
+        2048 + self.0.as_ref().map_or(0, |secret| secret.0.len() * 3)
+    }
 }
 
 impl Interceptor for Gate {
@@ -80,6 +89,9 @@ impl Interceptor for Gate {
             return Err(Status::unauthenticated("the cluster secret is missing"));
         };
         if bool::from(given.as_bytes().ct_eq(expected.0.as_bytes())) {
+            if let Some(caller) = request.extensions().get::<Arc<Caller>>() {
+                caller.set_authenticated();
+            }
             return Ok(request);
         }
         Err(Status::unauthenticated("the cluster secret is wrong"))

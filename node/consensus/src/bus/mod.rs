@@ -1,7 +1,9 @@
 //! The bus: the one gRPC endpoint of a node, where its peers reach all of its
 //! groups.
 
+mod accept;
 mod admin;
+mod admission;
 mod auth;
 mod heard;
 mod incoming;
@@ -10,29 +12,25 @@ mod migration;
 mod raft;
 mod registry;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::net::IpAddr;
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
-use std::time::Duration;
 
-use futures::{StreamExt as _, stream};
 use quoris_proto::admin::admin_server::AdminServer;
 use quoris_proto::messages::messages_server::MessagesServer;
 use quoris_proto::migration::migration_server::MigrationServer;
 use quoris_proto::raft::raft_server::RaftServer;
 use send_wrapper::SendWrapper;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
-use tonic::transport::server::Connected;
+use tower::util::MapResponseLayer;
 
 pub(crate) use self::admin::propose_result;
 pub use self::admin::{Admin, Announcement, ProposeError};
+pub use self::admission::{Admission, UNAUTHENTICATED_MAX};
 pub(crate) use self::auth::Credentials;
 pub use self::auth::Secret;
 pub(crate) use self::heard::Heard;
@@ -42,16 +40,13 @@ pub use self::migration::{Arrivals, Consignment, Receipts};
 pub use self::registry::Registry;
 pub(crate) use self::registry::{Member, Registration};
 use crate::network::peers::{
-    CONNECTION_WINDOW, FRAME_BYTES, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MESSAGE_BYTES_MAX,
-    STREAM_WINDOW,
+    CONNECTION_WINDOW, FRAME_BYTES, MESSAGE_BYTES_MAX, Peers, STREAM_WINDOW,
 };
-use crate::tls::{BusTls, Stream, Wire};
 use crate::transport::Transport;
+use crate::types::RaftId;
 
-/// After a failed accept, for instance for want of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
-/// Callers that may be about to prove themselves.
-const ARRIVING_MAX: usize = 1024;
+/// Names the responding node, so that a caller notices when an address has been reused.
+const RESPONDER_HEADER: &str = "quoris-node";
 
 /// What answers on the bus. Built once, then [served](Bus::serve).
 pub struct Bus {
@@ -67,8 +62,10 @@ pub struct Bus {
     pub messages: Option<Rc<dyn Messages>>,
     /// Takes in slots that move to this node's shard; without one, such streams are refused.
     pub arrivals: Option<Rc<dyn Arrivals>>,
-    /// How callers prove themselves before they say a word.
-    pub tls: BusTls,
+    /// Supplies the TLS settings and timeouts, which are the same in both directions.
+    pub peers: Peers,
+    /// Limits unauthenticated connections. Shared by all listeners of the node.
+    pub admission: Admission,
 }
 
 impl Bus {
@@ -83,6 +80,18 @@ impl Bus {
     ) -> io::Result<()> {
         let (close, closed) = watch::channel(false);
         let gate = auth::Gate::new(self.secret);
+        let connections = accept::connections::<T>(
+            listener,
+            self.peers.tls().clone(),
+            self.admission,
+            gate.read_limit(),
+            self.peers.retry_backoff(),
+        );
+        let me = HeaderValue::from(self.admin.raft_id());
+        let name_responder = MapResponseLayer::new(move |mut response: Response<Body>| {
+            response.headers_mut().insert(RESPONDER_HEADER, me.clone());
+            response
+        });
         let raft =
             RaftServer::new(raft::RaftService { groups: self.groups, closed: closed.clone() })
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -106,95 +115,25 @@ impl Bus {
             shutdown.await;
             let _ = close.send(true);
         });
+        let keepalive = self.peers.timing().keepalive();
         Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+            .http2_keepalive_interval(Some(keepalive.interval))
+            .http2_keepalive_timeout(Some(keepalive.timeout))
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(FRAME_BYTES)
+            .layer(name_responder)
             .add_service(InterceptedService::new(raft, gate.clone()))
             .add_service(InterceptedService::new(admin, gate))
             .add_optional_service(messages)
             .add_optional_service(migration)
-            .serve_with_incoming_shutdown(incoming::<T>(listener, self.tls), end)
+            .serve_with_incoming_shutdown(connections, end)
             .await
             .map_err(io::Error::other)
     }
 }
 
-fn incoming<T: Transport>(
-    listener: T::Listener,
-    tls: BusTls,
-) -> impl futures::Stream<Item = Result<Accepted<T::Stream>, Infallible>> {
-    let accepted = stream::unfold(listener, |mut listener| async move {
-        loop {
-            match T::accept(&mut listener).await {
-                Ok(accepted) => return Some((accepted, listener)),
-                Err(error) => {
-                    tracing::warn!("accept a connection on the bus: {error}");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
-    });
-    let answered = accepted.map(move |(stream, from)| {
-        let (tls, from) = (tls.clone(), from.ip().to_canonical());
-        async move { Some(Ok(Accepted(tls.answer(stream, from).await?, Caller(from)))) }
-    });
-    answered.buffer_unordered(ARRIVING_MAX).filter_map(std::future::ready)
-}
-
-/// Where a call comes from.
-#[derive(Clone, Copy, Debug)]
-struct Caller(IpAddr);
-
-/// A connection, dressed for tonic.
-struct Accepted<S>(Wire<S>, Caller);
-
-impl<S> Connected for Accepted<S> {
-    type ConnectInfo = Caller;
-
-    fn connect_info(&self) -> Caller {
-        self.1
-    }
-}
-
-impl<S: Stream> AsyncRead for Accepted<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
-    }
-}
-
-impl<S: Stream> AsyncWrite for Accepted<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
+/// The node that sent a response, if its headers name one.
+pub(crate) fn responder(headers: &HeaderMap) -> Option<RaftId> {
+    headers.get(RESPONDER_HEADER)?.to_str().ok()?.parse().ok()
 }

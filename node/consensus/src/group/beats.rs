@@ -25,9 +25,14 @@ impl Beats {
         if members.any(|member| *member != self.me) {
             pulse.begin();
         }
-        let members = standing.voters.union(&standing.learners);
+        // Learners never campaign, and in the topology group most nodes are learners.
         let beats = led.map(|term| {
-            members.filter(|member| **member != self.me).map(|to| self.beat(term, *to)).collect()
+            standing
+                .voters
+                .iter()
+                .filter(|member| **member != self.me)
+                .map(|to| self.beat(term, *to))
+                .collect()
         });
         pulse.set_beats(&self.group, beats.unwrap_or_default());
     }

@@ -89,7 +89,7 @@ pub(super) fn archive(
         options: archive,
         board: board.clone(),
     };
-    tokio::spawn(world.scope.run(archiver.run()));
+    tokio::spawn(world.scope.run(archiver.run(world.scope.draw())));
     Some((reserve, board))
 }
 

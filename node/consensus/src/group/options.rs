@@ -32,7 +32,7 @@ use crate::machine::Machine;
 use crate::network::NetworkFactory;
 use crate::outcome::{CommittedTags, Outcomes};
 use crate::quarantine::Quarantine;
-use crate::state_machine::{Setup, StateMachine};
+use crate::state_machine::{Setup, StateMachine, snapshot_backoff};
 use crate::timing::{Durability, Timing};
 use crate::types::{GroupId, Raft, RaftId, TypeConfig, supersedes};
 use crate::way::Way;
@@ -166,6 +166,7 @@ impl GroupHandle {
             images.clone(),
             audience,
             fault.clone(),
+            snapshot_backoff(world.scope.draw()),
         );
         sm.recover(store.purged(), |index| store.bytes_after(index)).await?;
         let saving = sm.saving();
@@ -299,7 +300,6 @@ async fn run(
         me: options.raft_id,
         peers: world.peers.clone(),
         lease: lease.clone(),
-        timing: options.timing,
         offload: world.offload,
         stragglers: stragglers.clone(),
         way: store.way(),

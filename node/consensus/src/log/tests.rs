@@ -106,6 +106,7 @@ impl Parts {
             images,
             Audience::default(),
             self.fault.clone(),
+            crate::state_machine::snapshot_backoff(0),
         )
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quoris_proto::admin as wire;
 use tonic::{Code, Status};
 
-use super::peers::{Lane, Peers};
+use super::peers::Peers;
 use crate::bus::{Announcement, ProposeError, propose_result};
 use crate::types::{GroupId, RaftId};
 
@@ -54,10 +54,7 @@ impl Peers {
             leader: announcement.leader,
             term: announcement.term,
         };
-        self.admin(target)?
-            .announce(request)
-            .await
-            .map_err(|status| self.broke(target, &status))?;
+        self.admin(target)?.announce(request).await.map_err(|status| rpc_error(&status))?;
         Ok(())
     }
 
@@ -84,11 +81,10 @@ impl Peers {
     ) -> io::Result<Bytes> {
         let request = wire::PingRequest { cluster_id: cluster_id.to_owned(), from: me, news };
         let reply = self.admin(target)?.ping(request).await;
-        let reply = reply.map_err(|status| self.broke(target, &status))?.into_inner();
+        let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         if reply.node == target {
             return Ok(reply.news);
         }
-        self.forget(target, Lane::Prompt);
         Err(io::Error::other(format!("node {:016x} answers instead", reply.node)))
     }
 
@@ -106,17 +102,14 @@ impl Peers {
         let (cluster_id, group_id) = (cluster_id.to_owned(), group.0.clone());
         let request = wire::HandOverRequest { cluster_id, group_id, to };
         let reply = self.admin(target)?.hand_over(request).await;
-        let reply = reply.map_err(|status| self.broke(target, &status))?.into_inner();
+        let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         let refusal = || io::Error::new(io::ErrorKind::PermissionDenied, reply.reason);
         if reply.accepted { Ok(()) } else { Err(refusal()) }
     }
+}
 
-    fn broke(&self, target: RaftId, status: &Status) -> io::Error {
-        if status.code() == Code::FailedPrecondition {
-            self.forget(target, Lane::Prompt);
-        }
-        io::Error::other(format!("{:?}: {}", status.code(), status.message()))
-    }
+pub(super) fn rpc_error(status: &Status) -> io::Error {
+    io::Error::other(format!("{:?}: {}", status.code(), status.message()))
 }
 
 /// Whether the peer, or the gate before it, turned the call away unread.

@@ -4,9 +4,9 @@ use std::io;
 
 use futures::stream::{self, Stream, StreamExt as _};
 use quoris_proto::messages as wire;
-use tonic::Code;
 
-use super::peers::{Lane, Peers};
+use super::admin::rpc_error;
+use super::peers::Peers;
 use crate::bus::Interests;
 use crate::types::RaftId;
 
@@ -27,12 +27,7 @@ impl Peers {
         let first = wire::Parcel { introduction, ..wire::Parcel::default() };
         let outbound = stream::once(std::future::ready(first)).chain(parcels);
         let answer = self.messages(target)?.converse(outbound).await;
-        let answer = answer.map_err(|status| {
-            if status.code() == Code::FailedPrecondition {
-                self.forget(target, Lane::Messages);
-            }
-            io::Error::other(format!("{:?}: {}", status.code(), status.message()))
-        })?;
+        let answer = answer.map_err(|status| rpc_error(&status))?;
         let interests = answer.into_inner();
         let interests = interests.take_while(|one| std::future::ready(one.is_ok()));
         Ok(interests.filter_map(|one| std::future::ready(one.ok())).boxed_local())

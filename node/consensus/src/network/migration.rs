@@ -4,9 +4,9 @@ use std::io;
 
 use futures::stream::{self, Stream, StreamExt as _};
 use quoris_proto::migration as wire;
-use tonic::Code;
 
-use super::peers::{Lane, Peers};
+use super::admin::rpc_error;
+use super::peers::Peers;
 use crate::bus::Receipts;
 
 impl Peers {
@@ -24,12 +24,7 @@ impl Peers {
         let first = wire::Parcel { opening: Some(opening), ..wire::Parcel::default() };
         let outbound = stream::once(std::future::ready(first)).chain(parcels);
         let answer = self.migration(target)?.transfer(outbound).await;
-        let answer = answer.map_err(|status| {
-            if status.code() == Code::FailedPrecondition {
-                self.forget(target, Lane::Migration);
-            }
-            io::Error::other(format!("{:?}: {}", status.code(), status.message()))
-        })?;
+        let answer = answer.map_err(|status| rpc_error(&status))?;
         let receipts = answer.into_inner();
         let receipts = receipts.take_while(|one| std::future::ready(one.is_ok()));
         Ok(receipts.filter_map(|one| std::future::ready(one.ok())).boxed_local())

@@ -1,6 +1,8 @@
 //! How openraft talks to the other members of a group.
 
 mod admin;
+mod dial;
+mod link;
 mod messages;
 mod migration;
 mod pace;
@@ -25,7 +27,7 @@ use openraft::raft::{
 };
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use quoris_proto::raft as wire;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use self::pace::Pace;
 use self::peers::{Lane, Peers};
@@ -35,7 +37,6 @@ use crate::group::compact::Stragglers;
 use crate::image::Image;
 use crate::lease::Lease;
 use crate::log::Reach;
-use crate::timing::Timing;
 use crate::types::{GroupId, RaftId, TypeConfig, Vote};
 use crate::way::{Station, Way};
 use crate::world::Offload;
@@ -52,7 +53,6 @@ pub(crate) struct NetworkFactory {
     pub(crate) me: RaftId,
     pub(crate) peers: Peers,
     pub(crate) lease: Lease,
-    pub(crate) timing: Timing,
     /// Where snapshot files are read.
     pub(crate) offload: Offload,
     pub(crate) reach: Reach,
@@ -101,18 +101,6 @@ impl Network {
         *self.pipe.get_mut().expect("never locked") = None;
     }
 
-    /// What a failed call says about the connection, and to openraft.
-    fn failed(&mut self, status: &Status, lane: Lane) -> RpcError {
-        if status.code() == Code::FailedPrecondition {
-            self.ours.peers.forget(self.target, lane);
-        }
-        RPCError::Unreachable(Unreachable::from_string(format!(
-            "{:?}: {}",
-            status.code(),
-            status.message()
-        )))
-    }
-
     fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
         wire::VoteRequest {
             route: Some(self.route.clone()),
@@ -126,6 +114,11 @@ impl Network {
 #[expect(clippy::needless_pass_by_value, reason = "it is handed to `map_err`")]
 fn unreachable(error: io::Error) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&error))
+}
+
+fn failed(status: &Status) -> RpcError {
+    let reason = format!("{:?}: {}", status.code(), status.message());
+    RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
 fn vote_response(reply: wire::VoteReply) -> Result<VoteResponse<TypeConfig>, RpcError> {
@@ -178,7 +171,7 @@ where
             Err(status) => {
                 self.network.close_pipe();
                 self.over = true;
-                Err(self.network.failed(&status, self.network.lane))
+                Err(failed(&status))
             }
         };
         Some((result, self))
@@ -303,7 +296,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let message = self.vote_request(&request);
         let mut client = self.ours.peers.raft(self.target, Lane::Prompt).map_err(unreachable)?;
         let reply = client.vote(message).await;
-        vote_response(reply.map_err(|status| self.failed(&status, Lane::Prompt))?.into_inner())
+        vote_response(reply.map_err(|status| failed(&status))?.into_inner())
     }
 
     async fn pre_vote(
@@ -314,7 +307,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let message = self.vote_request(&request);
         let mut client = self.ours.peers.raft(self.target, Lane::Prompt).map_err(unreachable)?;
         let reply = client.pre_vote(message).await;
-        vote_response(reply.map_err(|status| self.failed(&status, Lane::Prompt))?.into_inner())
+        vote_response(reply.map_err(|status| failed(&status))?.into_inner())
     }
 
     async fn full_snapshot(
@@ -339,7 +332,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             reply = send => reply,
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
-        let reply = reply.map_err(|status| self.failed(&status, Lane::Bulk))?.into_inner();
+        let reply = reply.map_err(|status| failed(&status))?.into_inner();
         let vote = codec::vote_from_wire(reply.vote)
             .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         Ok(SnapshotResponse::new(vote))
@@ -361,7 +354,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         };
         let mut client = self.ours.peers.raft(self.target, Lane::Prompt).map_err(unreachable)?;
         let reply = client.transfer_leader(message).await;
-        let reply = reply.map_err(|status| self.failed(&status, Lane::Prompt))?.into_inner();
+        let reply = reply.map_err(|status| failed(&status))?.into_inner();
         if reply.accepted {
             return Ok(Ok(()));
         }
@@ -369,6 +362,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(self.ours.timing.heartbeat)))
+        let mut backoff = self.ours.peers.retry_backoff();
+        Some(Backoff::new(std::iter::repeat_with(move || backoff.next_delay())))
     }
 }

@@ -76,6 +76,8 @@ impl BusKeys {
 fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256],
+        // The provider's first choice is P-384, which costs many times as much CPU.
+        kx_groups: vec![ring::kx_group::X25519],
         ..ring::default_provider()
     }
 }

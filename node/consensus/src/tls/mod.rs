@@ -16,14 +16,12 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
-use std::time::Duration;
 
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub(crate) use self::keys::BusKeys;
@@ -34,8 +32,6 @@ use crate::world::Offload;
 
 /// A connection by TLS begins with this byte, and none by HTTP/2 does.
 const HANDSHAKE: u8 = 0x16;
-/// How long a caller may take to prove itself.
-const PATIENCE: Duration = Duration::from_secs(2);
 /// Of how many callers that failed the log has said so, at most.
 const NAMED_MAX: usize = 256;
 
@@ -115,10 +111,9 @@ impl BusTls {
         Ok(wire.since(era, &self.0.era))
     }
 
-    /// Answers a caller in kind; nothing if it cannot prove itself.
+    /// Answers a caller in kind; nothing if it cannot prove itself. The accept loop sets the timeout.
     pub(crate) async fn answer<S: Stream>(&self, stream: S, from: IpAddr) -> Option<Wire<S>> {
-        let answered = timeout(PATIENCE, self.try_answer(stream)).await;
-        let answered = answered.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let answered = self.try_answer(stream).await;
         self.note(&from.to_string(), answered.as_ref().err(), "answer a node");
         answered.ok()
     }

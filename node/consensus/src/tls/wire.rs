@@ -31,6 +31,10 @@ impl<S: Stream> Wire<S> {
         Self { kind: Kind::Encrypted(Box::new(stream)), era: None }
     }
 
+    pub(crate) fn is_encrypted(&self) -> bool {
+        matches!(self.kind, Kind::Encrypted(_))
+    }
+
     /// Good for as long as `current` stays what it was.
     pub(super) fn since(self, era: u64, current: &Arc<AtomicU64>) -> Self {
         Self { era: Some((era, Arc::clone(current))), ..self }

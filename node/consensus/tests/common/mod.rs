@@ -15,10 +15,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quoris_consensus::{
-    AddressBook, Admin, Announcement, ArchiveOptions, Bus, BusTls, Committed, Durability,
-    Encryption, GroupHandle, GroupId, GroupOptions, Load, LogKind, LogPosition, Machine, Offload,
-    Outcome, Peers, Progress, Proposal, ProposeError, Pulse, RaftId, Registry, Scope, Secret,
-    Sizes, Stamp, Standing, Tcp, Timing, Transport, Whole, World, sync_inline, sync_on_threads,
+    AddressBook, Admin, Admission, Announcement, ArchiveOptions, Bus, BusTls, Committed,
+    Durability, Encryption, GroupHandle, GroupId, GroupOptions, Load, LogKind, LogPosition,
+    Machine, Offload, Outcome, Peers, Progress, Proposal, ProposeError, Pulse, RaftId, Registry,
+    Scope, Secret, Sizes, Stamp, Standing, Tcp, Timing, Transport, Whole, World, sync_inline,
+    sync_on_threads,
 };
 use quoris_storage::{Compaction, Disk, DiskMeta, LogOptions, MemoryDisk, Meta, RealDisk};
 use tokio::net::TcpListener;
@@ -272,8 +273,8 @@ impl Home {
         let admin = Rc::new(Echo { me: self.id, announced: Rc::clone(&announced) });
         let (stop, stopped) = oneshot::channel::<()>();
         let (secret, groups) = (self.setup.secret.clone(), world.registry.clone());
-        let tls = world.peers.tls().clone();
-        let bus = Bus { secret, groups, admin, messages: None, arrivals: None, tls };
+        let (peers, admission) = (world.peers.clone(), Admission::new(self.setup.timing));
+        let bus = Bus { secret, groups, admin, messages: None, arrivals: None, peers, admission };
         let serving = bus.serve::<T>(listener, async { drop(stopped.await) });
         Node {
             id: self.id,
@@ -308,7 +309,8 @@ impl Home {
     fn world_over<T: Transport>(&self, transport: &T) -> World {
         let secret = self.setup.secret.as_ref();
         let tls = BusTls::new(secret, self.setup.encryption, Offload::Threads);
-        let peers = Peers::new(transport.clone(), Arc::new(self.book.clone()), secret, tls);
+        let book = Arc::new(self.book.clone());
+        let peers = Peers::new(transport.clone(), book, secret, tls, self.setup.timing, self.id);
         let pulse =
             self.setup.pulse.then(|| Pulse::new(&peers, self.setup.timing, Duration::from_secs(5)));
         let (disk, meta): (Arc<dyn Disk>, Arc<dyn Meta>) = if self.setup.real {

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::chunk::Chunk;
 use self::chunk::{Found, Tail};
-pub(crate) use self::route::{LEADER_WAIT, slot_of};
+pub(crate) use self::route::slot_of;
 use self::run::{Runner, Step};
 use crate::gateway::Gateway;
 use crate::observe::Ran;

@@ -1,7 +1,5 @@
 //! Whether a command may run on this node, and where else it should go.
 
-use std::time::Duration;
-
 use quoris_cluster::Route;
 use quoris_engine::commands::check_slots;
 use quoris_engine::spec::Flags;
@@ -12,9 +10,6 @@ use crate::registry::{Entry, Keys};
 use crate::replies;
 use crate::session::Hold;
 use crate::transactions::Transaction;
-
-/// How long a request may wait for a leader: several elections.
-pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(3);
 
 impl Runner<'_> {
     /// Decides about a command of the engine. `first`: the slot of its first key, if known.
@@ -241,7 +236,8 @@ impl Runner<'_> {
     pub(super) fn has_waited_too_long(&self) -> bool {
         let since = self.session.leaderless.get().unwrap_or(self.now);
         self.session.leaderless.set(Some(since));
-        let is_too_long = self.now.saturating_duration_since(since) > LEADER_WAIT;
+        let limit = self.gateway.cluster().timing().leaderless_timeout();
+        let is_too_long = self.now.saturating_duration_since(since) > limit;
         if is_too_long {
             self.session.leaderless.set(None);
         }

@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -21,8 +20,6 @@ use super::interest::Listening;
 use super::peer::Peer;
 use crate::gateway::Gateway;
 
-/// Between two attempts to reach a node.
-const RETRY: Duration = Duration::from_millis(200);
 /// Clients that are sent messages of another node before others have their turn.
 const SENT_MAX: usize = 4000;
 
@@ -102,14 +99,18 @@ fn meet(
 
 /// Sends messages to one node for as long as it belongs to the cluster.
 async fn converse(gateway: Rc<Gateway>, peer: Rc<Peer>) {
+    let mut backoff = gateway.cluster().retry_backoff();
     loop {
         let stream = peer.begin_stream();
         match talk(&gateway, &peer, stream).await {
-            Ok(()) => tracing::debug!("the stream of messages to {:016x} has ended", peer.id),
+            Ok(()) => {
+                backoff.reset();
+                tracing::debug!("the stream of messages to {:016x} has ended", peer.id);
+            }
             Err(error) => tracing::debug!("open a stream of messages to {:016x}: {error}", peer.id),
         }
         peer.lost();
-        sleep(RETRY).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
+use quoris_consensus::Backoff;
 use quoris_resp::encode_command;
 use quoris_shard::Intake;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -20,7 +21,7 @@ use super::Link;
 use crate::connection::Socket;
 use crate::gateway::Gateway;
 
-/// Between two attempts to connect, and two words of how far the node is.
+/// Between two `REPLCONF ACK`s, and the longest delay between two attempts to connect.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Applied at once: about a millisecond of small keys.
 const PIECE_BYTES: usize = 64 << 10;
@@ -55,8 +56,13 @@ pub(super) async fn follow(gateway: &Gateway, host: &str, port: u16) {
     let address =
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let (upstream, mut replica) = (&gateway.upstream, None);
+    let mut backoff = Backoff::new(PERIOD / 4, PERIOD, gateway.entropy.next_u64());
     loop {
+        let started = Instant::now();
         let Err(broken) = replicate(gateway, &address, &mut replica).await;
+        if started.elapsed() > PERIOD {
+            backoff.reset();
+        }
         upstream.link.set(Some(Link::Down));
         let (Broken::Link(problem) | Broken::Data(problem)) = &broken;
         let problem = problem.replace(char::is_control, " ");
@@ -66,9 +72,9 @@ pub(super) async fn follow(gateway: &Gateway, host: &str, port: u16) {
             return;
         }
         if is_news {
-            tracing::warn!("follow {address}: {problem}; it is tried again every second");
+            tracing::warn!("follow {address}: {problem}; retrying");
         }
-        sleep(PERIOD).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -19,13 +19,7 @@ use super::roster::{Roster, in_record, of_record};
 use crate::gateway::Gateway;
 use crate::replies;
 
-/// How long a change may take until the cluster has agreed to it.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long the answer waits for nodes that do not have it yet.
-const SPREAD: Duration = Duration::from_secs(1);
-/// How long it waits to hear what the other nodes know.
-const ACQUAINTANCE: Duration = Duration::from_secs(3);
-/// Between two proposals of the same.
+/// How long to wait for topology or ping updates before checking again.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What is to become of users.
@@ -52,14 +46,15 @@ pub(crate) async fn change(
     gateway: &Rc<Gateway>,
     edit: impl Fn(&Gateway) -> Result<Edit>,
 ) -> Result<Edit> {
-    let deadline = Instant::now() + PATIENCE;
     let cluster = gateway.cluster();
+    let (started, timing) = (Instant::now(), cluster.timing());
+    let deadline = started + timing.quorum_timeout();
     loop {
         let (version, edit) = (cluster.topology().user_version() + 1, edit(gateway)?);
         let Some(wanted) = news(gateway, version, &edit) else { return Ok(edit) };
         // What the others know is heard within a second after a start.
         if !cluster.knows_users() || !edit.set.roles.is_empty() && !knows_roles(gateway) {
-            if Instant::now() + PATIENCE > deadline + ACQUAINTANCE {
+            if started.elapsed() > timing.ping_interval() * 3 {
                 return Err(replies::USERS_UNKNOWN);
             }
             sleep(PAUSE).await;
@@ -68,7 +63,7 @@ pub(crate) async fn change(
         let told = propose(gateway, &wanted, deadline).await?;
         wait_for(gateway, version, deadline).await?;
         if matches!(told, Told::Agreed) {
-            cluster.spread_users(version, Instant::now() + SPREAD).await;
+            cluster.spread_users(version, Instant::now() + timing.rpc_timeout()).await;
             return Ok(edit);
         }
     }
@@ -106,6 +101,7 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
     let (mut is_open, Change::SetUsers(UserChange { version, .. })) = (false, change) else {
         unreachable!("it is a change of users");
     };
+    let mut backoff = cluster.retry_backoff();
     loop {
         // To propose it twice does no harm: the record says so already.
         match cluster.propose(change).await {
@@ -126,7 +122,7 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
         if Instant::now() >= deadline {
             return Err(if is_open { replies::USERS_IN_DOUBT } else { replies::USERS_NOT_AGREED });
         }
-        sleep(PAUSE).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

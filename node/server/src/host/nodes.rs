@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use quoris_admin::Board;
 use quoris_config::Config;
-use quoris_world::Exit;
+use quoris_consensus::Backoff;
+use quoris_world::{Entropy as _, Exit};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -13,9 +14,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{run_node, terminated};
 use crate::logging::Logging;
 use crate::process::{Arena, SystemProcess};
+use crate::system::SystemEntropy;
 
-/// When a node that has failed is started again.
-const RESTART_AFTER: Duration = Duration::from_secs(5);
+/// Bounds of the backoff between restarts of a node that keeps failing to start.
+const RESTART_DELAY_MIN: Duration = Duration::from_secs(5);
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(20);
 /// How long a node that stops is alone in that: usually until it is done.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// What the main thread of a process usually has, where a node by itself lives.
@@ -37,6 +40,7 @@ struct Seat {
     arena: Option<Arena>,
     stop: watch::Sender<bool>,
     state: State,
+    restart_backoff: Backoff,
 }
 
 enum State {
@@ -67,6 +71,11 @@ impl Nodes {
         let seats = configs.into_iter().map(|config| Seat {
             config,
             arena: Arena::create(),
+            restart_backoff: Backoff::new(
+                RESTART_DELAY_MIN,
+                RESTART_DELAY_MAX,
+                SystemEntropy.next_u64(),
+            ),
             stop: watch::Sender::new(false),
             state: State::Stopped,
         });
@@ -152,7 +161,10 @@ impl Nodes {
     fn take(&mut self, at: usize, report: Report) {
         let port = self.seats[at].config.port();
         self.seats[at].state = match report {
-            Report::Ready => State::Running,
+            Report::Ready => {
+                self.seats[at].restart_backoff.reset();
+                State::Running
+            }
             Report::Ended(Ok(Exit::Shutdown | Exit::Restart)) => {
                 tracing::info!("the node on port {port} has stopped");
                 State::Stopped
@@ -162,13 +174,14 @@ impl Nodes {
                     Ok(_) => "its storage has failed".to_owned(),
                     Err(error) => format!("{error:#}"),
                 };
-                let seconds = RESTART_AFTER.as_secs();
+                let delay = self.seats[at].restart_backoff.next_delay();
+                let seconds = delay.as_secs();
                 tracing::error!(
                     "the node on port {port} is down: {why}; next attempt in {seconds} s"
                 );
                 let reporter = self.reporter.clone();
                 tokio::spawn(async move {
-                    sleep(RESTART_AFTER).await;
+                    sleep(delay).await;
                     drop(reporter.send((at, Report::Due)));
                 });
                 State::Failed(outcome)

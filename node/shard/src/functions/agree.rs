@@ -1,7 +1,6 @@
 //! From a request to a record that the cluster has agreed upon.
 
 use std::future::pending;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_consensus::ProposeError;
@@ -15,13 +14,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Shard;
 use crate::tags::FUNCTIONS;
-
-/// How long a change may take until the cluster has agreed to it.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long the answer waits for shards that do not have the change yet.
-const SPREAD: Duration = Duration::from_secs(1);
-/// Between two proposals of the same.
-const PAUSE: Duration = Duration::from_millis(50);
 
 const NO_AGREEMENT: CommandError = CommandError::fixed(
     "CLUSTERDOWN the nodes that keep the topology do not agree to a change of functions now",
@@ -40,7 +32,8 @@ pub async fn make(
     args: &Args<'_>,
     at_rest: impl AsyncFn(Instant) -> Result,
 ) -> Result<FunctionPlan> {
-    let deadline = Instant::now() + PATIENCE;
+    let timing = shard.cluster().timing();
+    let deadline = Instant::now() + timing.quorum_timeout();
     loop {
         let caught_up = wait_until(shard, deadline, has_newest);
         if !caught_up.await {
@@ -54,7 +47,10 @@ pub async fn make(
         };
         let version = shard.cluster().topology().function_version() + 1;
         if record(shard, version, sources, deadline).await? {
-            wait_until(shard, Instant::now() + SPREAD, |shard| is_everywhere(shard, version)).await;
+            wait_until(shard, Instant::now() + timing.rpc_timeout(), |shard| {
+                is_everywhere(shard, version)
+            })
+            .await;
             return Ok(plan);
         }
         // This node has yet to hear who was faster.
@@ -82,7 +78,7 @@ pub(super) async fn record(
             "ERR the libraries of a cluster may have {CHANGE_BYTES_MAX} bytes together, not {bytes}"
         )));
     }
-    let mut is_open = false;
+    let (mut is_open, mut backoff) = (false, cluster.retry_backoff());
     loop {
         // To propose it twice does no harm: the record is that already.
         match cluster.propose(&change).await {
@@ -94,7 +90,7 @@ pub(super) async fn record(
         if Instant::now() >= deadline {
             return Err(if is_open { UNKNOWN } else { NO_AGREEMENT });
         }
-        sleep(PAUSE).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 
@@ -109,7 +105,7 @@ async fn note_asked(shard: &Shard, names: &[Vec<u8>]) {
     encode_command(&mut payload, words.collect::<Vec<_>>().into_iter());
     shard.propose(FUNCTIONS, Bytes::from(payload));
     let is_noted = |shard: &Shard| shard.engine.borrow().have_been_asked(names);
-    wait_until(shard, Instant::now() + SPREAD, is_noted).await;
+    wait_until(shard, Instant::now() + shard.cluster().timing().rpc_timeout(), is_noted).await;
 }
 
 /// Whether this shard has what this node knows to be recorded.

@@ -33,19 +33,21 @@ enum Duty {
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut standing = shard.group().watch();
     let (mut agreed, mut adopted) = (shard.cluster().changes(), shard.adopted.changes());
+    let mut backoff = shard.cluster().backoff(AGAIN, AGAIN * 4);
     loop {
         let duty = duty(&shard);
         match duty {
-            Duty::None => {}
+            Duty::None => backoff.reset(),
             Duty::Adopt => adopt(&shard).await,
             Duty::Tell(version) => tell(&shard, version).await,
             Duty::Record => found(&shard).await,
         }
+        let delay = if duty == Duty::None { AGAIN } else { backoff.next_delay() };
         tokio::select! {
             gone = standing.changed() => if gone.is_err() { return },
             () = changed(&mut agreed) => {}
             () = changed(&mut adopted) => {}
-            () = sleep(AGAIN), if duty != Duty::None => {}
+            () = sleep(delay), if duty != Duty::None => {}
         }
     }
 }

@@ -107,7 +107,7 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: Accepted) {
         return;
     };
     let id = JobId::new(id);
-    let office = Office { term: shard.group().term(), shard, id };
+    let office = Office::new(shard, id);
     let arrival = match admit(&office, attempt).await {
         Ok(arrival) => arrival,
         Err(refusal) => {

@@ -39,6 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_consensus::Backoff;
 use quoris_engine::{SlotSet, SlotState, version};
 use quoris_topology::migration::{Mark, Side};
 use quoris_topology::{JobId, Migration};
@@ -180,8 +181,7 @@ fn duties(shard: &Shard) -> Vec<(JobId, Side)> {
 
 /// Does one side of a job for as long as this node leads, or until there is nothing left to do.
 async fn attend(shard: Rc<Shard>, id: JobId, side: Side) -> Part {
-    let term = shard.group().term();
-    let office = Office { shard, id, term };
+    let office = Office::new(shard, id);
     // Before it has applied what its log holds, a leader does not know what its shard has done.
     if office.shard.group().renew_lease().await.is_err() {
         sleep(LOOK).await;
@@ -198,9 +198,22 @@ struct Office {
     shard: Rc<Shard>,
     id: JobId,
     term: u64,
+    backoff: RefCell<Backoff>,
 }
 
 impl Office {
+    fn new(shard: Rc<Shard>, id: JobId) -> Self {
+        let term = shard.group().term();
+        let backoff = RefCell::new(shard.cluster().retry_backoff());
+        Self { shard, id, term, backoff }
+    }
+
+    /// Waits before a failed proposal is repeated.
+    async fn back_off(&self) {
+        let delay = self.backoff.borrow_mut().next_delay();
+        sleep(delay).await;
+    }
+
     /// The job, for as long as this node leads in the same term.
     fn job(&self) -> Option<Migration> {
         let group = self.shard.group();

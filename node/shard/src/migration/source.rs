@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::entries::{Fate, Say};
 use super::outbox::Outbox;
-use super::{Bell, LOOK, Office, PAUSE, is_known_to_all, slots_of};
+use super::{Bell, Office, PAUSE, is_known_to_all, slots_of};
 use crate::Shard;
 use crate::budget::Chore;
 
@@ -38,8 +38,8 @@ const HASTE: Duration = Duration::from_secs(5);
 const FAREWELL: Duration = Duration::from_secs(1);
 /// How long clients wait at most for the target to confirm the rest; then the attempt is given up.
 const SEALED_MAX: Duration = Duration::from_millis(1500);
-/// Between two attempts to reach the target, at first and at most.
-const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+/// Initial backoff before a repeated attempt starts sending.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
 
 /// An attempt that this leader carries.
 struct Carried {
@@ -100,7 +100,7 @@ pub(super) async fn attend(office: &Office) {
             SourceDuty::Unseal => {
                 let Mark::Sealed(attempt) = mark else { continue };
                 if office.shard.say(Say::Serve, (job.id, attempt), &slots).await != Fate::Done {
-                    sleep(LOOK).await;
+                    office.back_off().await;
                 }
             }
             SourceDuty::Drop => {
@@ -108,7 +108,7 @@ pub(super) async fn attend(office: &Office) {
                 office.await_successor(carried.as_ref(), &mut bell).await;
                 office.shard.release_slots(&slots);
                 if office.shard.say(Say::Drop, (job.id, attempt), &slots).await != Fate::Done {
-                    sleep(LOOK).await;
+                    office.back_off().await;
                 }
                 office.shard.forget_released(&slots);
             }
@@ -152,6 +152,9 @@ impl Office {
         let mut streams = JoinSet::new();
         let way = (job.id, attempt, job.to);
         streams.spawn_local(keep_stream(Rc::clone(shard), way, Rc::clone(&post)));
+        // The cause of the previous attempt's failure may persist.
+        let mut backoff = shard.cluster().backoff(ATTEMPT_DELAY, ATTEMPT_DELAY * 2);
+        let delay = (1..attempt.min(4)).map(|_| backoff.next_delay()).last().unwrap_or_default();
         Some(Carried {
             attempt,
             carrier,
@@ -160,11 +163,7 @@ impl Office {
             exported: Exported::default(),
             walked: None,
             sealed: None,
-            // Whatever has ended the last attempt may be there still.
-            pace: Pace {
-                from: Instant::now() + if attempt > 1 { RETRY.1 } else { Duration::ZERO },
-                bytes: 0,
-            },
+            pace: Pace { from: Instant::now() + delay, bytes: 0 },
             meter: Meter::default(),
         })
     }
@@ -258,14 +257,14 @@ impl Office {
     pub(super) async fn decide(&self, step: Step) {
         let cluster = self.shard.cluster();
         match cluster.propose(&cluster.step(self.id, step)).await {
-            Ok(()) => {}
+            Ok(()) => self.backoff.borrow_mut().reset(),
             Err(ProposeError::Refused(reason)) => {
                 let reason = String::from_utf8_lossy(&reason);
                 tracing::info!("migration {}: the topology refuses: {reason}", self.id);
             }
             Err(error) => {
                 tracing::debug!("migration {}: ask the topology: {error}", self.id);
-                sleep(RETRY.0).await;
+                self.back_off().await;
             }
         }
     }
@@ -380,19 +379,18 @@ impl Pace {
 
 /// Keeps a stream to whoever leads the target, until it is dropped.
 async fn keep_stream(shard: Rc<Shard>, way: (JobId, u32, ShardId), post: Rc<Post>) {
-    let mut pause = RETRY.0;
+    let mut backoff = shard.cluster().retry_backoff();
     loop {
         let problem = match converse(&shard, way, &post).await {
             Ok(()) => {
-                pause = RETRY.0;
+                backoff.reset();
                 "the stream to the target has broken".to_owned()
             }
             Err(problem) => problem,
         };
         tracing::debug!("migration {}: {problem}", way.0);
         *post.problem.borrow_mut() = problem;
-        sleep(pause).await;
-        pause = (pause * 2).min(RETRY.1);
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -3,7 +3,7 @@
 use quoris_topology::migration::{Mark, Side, Step, TargetDuty};
 
 use super::entries::{Fate, Say};
-use super::{Bell, LOOK, Office};
+use super::{Bell, Office};
 
 /// Does what the record and the log ask for, until there is nothing left.
 pub(super) async fn attend(office: &Office) {
@@ -39,7 +39,7 @@ pub(super) async fn attend(office: &Office) {
         };
         if office.shard.say(say, (office.id, attempt), &slots).await != Fate::Done {
             tracing::warn!("migration {}: the log refuses to {say:?}", office.id);
-            tokio::time::sleep(LOOK).await;
+            office.back_off().await;
         }
     }
 }

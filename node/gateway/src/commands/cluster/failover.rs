@@ -10,7 +10,6 @@
 
 use std::io::ErrorKind;
 use std::rc::Rc;
-use std::time::Duration;
 
 use quoris_cluster::Cluster;
 use quoris_engine::spec::{one_of, token};
@@ -21,15 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-
-/// How long the leader may take to agree.
-const PATIENCE: Duration = Duration::from_secs(2);
-
-/// How long an election may take that was forced: several attempts.
-const ELECTION: Duration = Duration::from_secs(5);
-
-/// Between two attempts.
-const PAUSE: Duration = Duration::from_millis(25);
 
 const NO_MAJORITY: CommandError = CommandError::fixed(
     "ERR This node could not be elected: without a majority of its shard nobody can lead, \
@@ -96,7 +86,8 @@ fn is_forced(args: &Args<'_>) -> Result<bool> {
 
 /// Asks the leader, and does without one that does not answer.
 async fn insist(cluster: &Cluster) -> Result {
-    let end = Instant::now() + ELECTION;
+    let end = Instant::now() + cluster.timing().quorum_timeout();
+    let mut backoff = cluster.retry_backoff();
     while !cluster.leads() {
         if let Some(leader) = cluster.leader() {
             match ask(cluster, leader).await {
@@ -108,13 +99,13 @@ async fn insist(cluster: &Cluster) -> Result {
             return Err(NO_MAJORITY);
         }
         cluster.campaign().await;
-        sleep(PAUSE).await;
+        sleep(backoff.next_delay()).await;
     }
     Ok(())
 }
 
 async fn ask(cluster: &Cluster, leader: NodeId) -> Result {
-    match timeout(PATIENCE, cluster.ask_to_hand_over(leader)).await {
+    match timeout(cluster.timing().failure_timeout(), cluster.ask_to_hand_over(leader)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(refusal)) if refusal.kind() == ErrorKind::PermissionDenied => {
             Err(CommandError::text(format!("ERR The master does not hand over: {refusal}")))

@@ -22,14 +22,8 @@ use crate::gateway::Gateway;
 use crate::migrate::Target;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// How long a node may take to learn that it was removed: two pings.
-const RUMOUR: Duration = Duration::from_secs(3);
-/// How long its groups may take to go on without it.
-const RELEASE: Duration = Duration::from_secs(10);
 /// How often that is looked at.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long each step of a meeting may take.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 const NOT_MYSELF: CommandError =
     CommandError::fixed("ERR I tried hard but I can't forget myself...");
@@ -213,7 +207,8 @@ async fn ask_for_invitation(gateway: &Gateway, of: String, local: String) -> Res
     // Nodes of one cluster have one password, as a rule.
     let password = gateway.config.borrow().requirepass().map(|word| word.as_bytes().to_vec());
     let login: Vec<_> = password.into_iter().collect();
-    let mut peer = Target::connect(&gateway.dial, of, PATIENCE, &login).await?;
+    let limit = gateway.cluster().timing().membership_timeout();
+    let mut peer = Target::connect(&gateway.dial, of, limit, &login).await?;
     let cluster = gateway.cluster();
     let own = cluster.options().address.to_address();
     let host = if own.host.is_empty() { local } else { own.host };
@@ -276,10 +271,10 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Later(Box::pin(async move {
-        if !comes_true(RUMOUR, || cluster.is_removed()).await {
+        if !comes_true(cluster.timing().ping_interval() * 3, || cluster.is_removed()).await {
             return Err(STAYS);
         }
-        if !comes_true(RELEASE, || cluster.is_released()).await {
+        if !comes_true(cluster.timing().membership_timeout(), || cluster.is_released()).await {
             return Err(NEEDED);
         }
         cluster.leave().map_err(refused)?;

@@ -17,10 +17,6 @@ use super::{admin, cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// How long the topology may take to agree.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(20);
-
 const NO_AGREEMENT: CommandError = CommandError::fixed(
     "CLUSTERDOWN the nodes that keep the topology do not agree to anything now",
 );
@@ -296,7 +292,7 @@ fn begin(
         let at_ms = gateway.clock.unix_ms();
         agree(&cluster, &Change::StartMigrations { orders, at_ms }).await?;
         // Who asks this node next is to be told of them.
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + cluster.timing().quorum_timeout();
         while last.is_some_and(|id| cluster.topology().migration(id).is_none())
             && Instant::now() < until
         {
@@ -337,7 +333,8 @@ fn cancel(
 
 /// Has the topology take a change that may be proposed twice.
 async fn agree(cluster: &Cluster, change: &Change) -> Result {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + cluster.timing().quorum_timeout();
+    let mut backoff = cluster.retry_backoff();
     loop {
         match cluster.propose(change).await {
             Ok(()) => return Ok(()),
@@ -346,7 +343,7 @@ async fn agree(cluster: &Cluster, change: &Change) -> Result {
                 return Err(CommandError::text(format!("ERR {reason}")));
             }
             Err(_) if Instant::now() >= until => return Err(NO_AGREEMENT),
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(backoff.next_delay()).await,
         }
     }
 }

@@ -1,0 +1,104 @@
+//! A single connection attempt: TCP, TLS and the HTTP/2 preface, each with a timeout.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::body::Body;
+
+use super::peers::{CONNECTION_WINDOW, Lane, STREAM_WINDOW};
+use crate::timing::Timing;
+use crate::tls::BusTls;
+use crate::transport::Transport;
+
+/// Concurrent outgoing handshakes per lane. Lanes do not share the limit, so that the many pub/sub
+/// connections of a large cluster cannot delay replication.
+const HANDSHAKES_MAX: usize = 8;
+
+/// [`Dialer`] without its type parameter.
+pub(super) trait Dial: Send + Sync {
+    fn dial<'a>(
+        &'a self,
+        address: &'a str,
+        lane: Lane,
+    ) -> BoxFuture<'a, io::Result<SendRequest<Body>>>;
+
+    /// Opens a TCP connection and closes it again.
+    fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>>;
+}
+
+pub(super) struct Dialer<T> {
+    transport: T,
+    tls: BusTls,
+    timing: Timing,
+    handshakes: [Semaphore; Lane::COUNT],
+}
+
+impl<T: Transport> Dialer<T> {
+    pub(super) fn new(transport: T, tls: BusTls, timing: Timing) -> Self {
+        let handshakes = std::array::from_fn(|_| Semaphore::new(HANDSHAKES_MAX));
+        Self { transport, tls, timing, handshakes }
+    }
+
+    async fn connect(&self, address: &str, lane: Lane) -> io::Result<SendRequest<Body>> {
+        let timing = self.timing;
+        // Name resolution can take much longer than a TCP handshake.
+        let is_name = address.parse::<SocketAddr>().is_err();
+        let limit = if is_name { timing.handshake_timeout() } else { timing.connect_timeout() };
+        let stream = within(limit, self.transport.connect(address)).await?;
+
+        let permit = self.handshakes[lane as usize].acquire().await.map_err(io::Error::other)?;
+        let mut handshake =
+            pin!(within(timing.handshake_timeout(), self.tls.call(stream, address)));
+        // A frozen peer accepts TCP connections but never replies. Its handshake continues without
+        // the permit, so that it does not keep this node from reaching healthy peers.
+        let early = timeout(timing.handshake_slot(), &mut handshake).await;
+        drop(permit);
+        let stream = match early {
+            Ok(result) => result?,
+            Err(_) => handshake.await?,
+        };
+
+        let keepalive =
+            if lane == Lane::Prompt { timing.control_keepalive() } else { timing.keepalive() };
+        let http2 = Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(keepalive.interval)
+            .keep_alive_timeout(keepalive.timeout)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .handshake(TokioIo::new(stream));
+        let (sender, connection) = http2.await.map_err(io::Error::other)?;
+        tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "bus connection failed");
+            }
+        });
+        Ok(sender)
+    }
+}
+
+impl<T: Transport> Dial for Dialer<T> {
+    fn dial<'a>(
+        &'a self,
+        address: &'a str,
+        lane: Lane,
+    ) -> BoxFuture<'a, io::Result<SendRequest<Body>>> {
+        Box::pin(self.connect(address, lane))
+    }
+
+    fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { self.transport.connect(address).await.map(drop) })
+    }
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(limit, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}

@@ -1,0 +1,205 @@
+//! Bus connections: key exchange, reconnect backoff, slow handshakes and unauthenticated floods.
+//!
+//! Timing assertions are lower bounds, which a slow machine cannot violate.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
+use quoris_tests::wait;
+use quoris_tests::wire::{Wire, ask, info, say, text};
+use rustls::NamedGroup;
+use rustls::server::Acceptor;
+
+const TLS: &[&str] = &["--tls-cluster", "yes", "--cluster-node-timeout", "1000"];
+
+/// The HTTP/2 client preface and an empty SETTINGS frame.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+/// Openings that stall before the first byte, in TLS, in the preface and before the first request.
+const STALLED_OPENINGS: [&[u8]; 5] = [b"", b"\x16", b"x", b"PRI * HTTP", PREFACE];
+
+/// Adds a member whose bus port is the returned listener. Returns the invitation too.
+fn invite(inviter: &Node, id: &str, port: u16, place: &str) -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    listener.set_nonblocking(true).expect("a socket");
+    let bus_port = listener.local_addr().expect("it is bound").port();
+    let command = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port} {place}");
+    let reply = ask(inviter.address(), command.trim_end()).expect("a reply");
+    assert_eq!(reply.as_error(), None);
+    (listener, text(&reply))
+}
+
+fn fake_peer(inviter: &Node, number: u8) -> TcpListener {
+    invite(inviter, &format!("{number:02x}").repeat(20), free_port(), "NEWSHARD").0
+}
+
+fn accept(listener: &TcpListener) -> TcpStream {
+    wait::until("the node connects", || listener.accept().ok()).0
+}
+
+fn bus_address(node: &Node) -> SocketAddr {
+    (node.address().ip(), node.bus_port()).into()
+}
+
+#[test]
+fn the_key_exchange_is_x25519() {
+    let node = Node::start(TLS);
+    let mut stream = accept(&fake_peer(&node, 1));
+    let mut acceptor = Acceptor::default();
+    let accepted = loop {
+        assert_ne!(acceptor.read_tls(&mut stream).expect("a ClientHello"), 0);
+        if let Some(accepted) = acceptor.accept().expect("a valid ClientHello") {
+            break accepted;
+        }
+    };
+    assert_eq!(accepted.client_hello().named_groups(), Some(&[NamedGroup::X25519][..]));
+}
+
+#[test]
+fn reconnects_back_off_when_a_peer_closes_every_connection() {
+    let node = Node::start(&[]);
+    let peer = fake_peer(&node, 1);
+    for _ in 0..16 {
+        accept(&peer);
+    }
+    // Drains the backlog, so that the connections counted below are all new.
+    let started = Instant::now();
+    while peer.accept().is_ok() {}
+    for _ in 0..12 {
+        accept(&peer);
+    }
+    // Two lanes, each with at least 500 ms between attempts by now.
+    assert!(started.elapsed() >= Duration::from_millis(2400), "{:?}", started.elapsed());
+}
+
+#[test]
+fn concurrent_handshakes_are_limited() {
+    let node = Node::start(&["--tls-cluster", "yes", "--cluster-node-timeout", "6000"]);
+    let started = Instant::now();
+    let peers: Vec<_> = (1..=12).map(|number| fake_peer(&node, number)).collect();
+    let mut streams = Vec::new();
+    // Eight for pings and eight for pub/sub. The next one waits for half the node timeout.
+    wait::until("a 17th handshake starts", || {
+        for (stream, _) in peers.iter().filter_map(|peer| peer.accept().ok()) {
+            stream.set_nonblocking(true).expect("a socket");
+            streams.push(stream);
+        }
+        let has_hello = |stream: &&TcpStream| stream.peek(&mut [0]).is_ok_and(|count| count > 0);
+        (streams.iter().filter(has_hello).count() > 16).then_some(())
+    });
+    assert!(started.elapsed() >= Duration::from_secs(3), "{:?}", started.elapsed());
+}
+
+/// Forwards a connection after a delay that is longer than the timeouts of pings and heartbeats.
+fn forward_late(client: TcpStream, target: SocketAddr) -> io::Result<()> {
+    fn copy(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
+        let _ = io::copy(&mut from, &mut to);
+        to.shutdown(Shutdown::Both)
+    }
+    thread::sleep(Duration::from_millis(1200));
+    let server = TcpStream::connect(target)?;
+    thread::scope(|scope| {
+        scope.spawn(|| copy(&server, &client));
+        copy(&client, &server)
+    })?;
+    drop(client);
+    Ok(())
+}
+
+#[test]
+fn a_handshake_may_outlast_the_rpc_that_started_it() {
+    let (leader, guest) = (Node::start(TLS), Node::start(TLS));
+    let id = say(guest.address(), "CLUSTER MYID");
+    let (proxy, invitation) = invite(&leader, &id, guest.address().port(), "");
+    proxy.set_nonblocking(false).expect("a socket");
+    let target = bus_address(&guest);
+    thread::spawn(move || {
+        for client in proxy.incoming().flatten() {
+            thread::spawn(move || forward_late(client, target));
+        }
+    });
+    let mut wire = Wire::connect(guest.address()).expect("it listens");
+    assert_eq!(text(&wire.call(&["CLUSTER", "FORM", &invitation]).expect("a reply")), "OK");
+    wait::until("the guest is a voter", || {
+        (info(leader.address(), "quoris_voters") == Some(2)).then_some(())
+    });
+}
+
+fn stalled_connection(address: SocketAddr, number: usize) -> io::Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(30))?;
+    stream.write_all(STALLED_OPENINGS[number % STALLED_OPENINGS.len()])?;
+    stream.set_nonblocking(true)?;
+    Ok(stream)
+}
+
+fn is_open(mut stream: &TcpStream) -> bool {
+    match stream.read(&mut [0; 1024]) {
+        Ok(count) => count > 0,
+        Err(error) => error.kind() == ErrorKind::WouldBlock,
+    }
+}
+
+fn descriptors(node: &Node) -> usize {
+    let directory = format!("/proc/{}/fd", node.pid().expect("it runs"));
+    std::fs::read_dir(directory).expect("the node is our child").count()
+}
+
+#[test]
+fn unauthenticated_connections_are_limited_and_time_out() {
+    let node = Node::start(&[]);
+    let limit = descriptors(&node) + 200;
+    let connect = |number| stalled_connection(bus_address(&node), number).expect("a connection");
+    let mut streams: Vec<_> = (0..400).map(connect).collect();
+    wait::until("the node has closed all connections", || {
+        assert!(descriptors(&node) < limit, "{} file descriptors", descriptors(&node));
+        streams.retain(is_open);
+        streams.is_empty().then_some(())
+    });
+    assert_eq!(say(node.address(), "SET key value"), "OK");
+}
+
+#[test]
+fn an_unauthenticated_connection_cannot_make_the_node_read_without_bound() {
+    let node = Node::start(&[]);
+    let mut stream = TcpStream::connect(bus_address(&node)).expect("a connection");
+    stream.write_all(PREFACE).expect("it is open");
+    // A frame of an unknown type, which HTTP/2 tells the receiver to skip.
+    let frame = [&[0, 0x40, 0, 0xf0, 0, 0, 0, 0, 0][..], &[0; 0x4000]].concat();
+    // 64 MiB is more than the kernel's socket buffers hold.
+    let sent = (0..4096).take_while(|_| stream.write_all(&frame).is_ok()).count();
+    assert!(sent < 4096);
+}
+
+#[test]
+fn a_flood_does_not_keep_peers_out() {
+    for tls in ["yes", "no"] {
+        let arguments = ["--tls-cluster", tls, "--cluster-node-timeout", "1000"];
+        let mut cluster = Cluster::of(1, vec![Node::start(&arguments)]);
+        let target = bus_address(&cluster.nodes[0]);
+        let is_over = Arc::new(AtomicBool::new(false));
+        let open = move |number| stalled_connection(target, number).ok();
+        let mut streams: VecDeque<_> = (0..200).filter_map(open).collect();
+        let flood = thread::spawn({
+            let is_over = Arc::clone(&is_over);
+            move || {
+                // Replaces each connection that the node closes.
+                for number in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                    streams.retain(is_open);
+                    streams.extend((streams.len()..200).filter_map(|at| open(at + number)));
+                    thread::sleep(Duration::from_millis(10));
+                }
+            }
+        });
+        cluster.join(Node::start(&arguments), "");
+        is_over.store(true, Ordering::Relaxed);
+        flood.join().expect("the flood does not panic");
+    }
+}
