@@ -207,8 +207,7 @@ impl GroupHandle {
             election::release(&raft, &quarantine);
         }
 
-        let archiving = archive(&options, (&raft, &store), world);
-        let (reserve, board) = archiving.unzip();
+        let (reserve, board) = archive(&options, (&raft, &store), world).unzip();
         let compactor = Compactor { raft: raft.clone(), reserve, stragglers };
         tokio::spawn(world.scope.run(compactor.run(due)));
         let (standing, watched) = watch::channel(Standing::of(&raft, &lease, None));
