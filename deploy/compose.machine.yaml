@@ -23,6 +23,7 @@ services:
     environment:
       QUORIS_CONF_BIND: ${QUORIS_ADDRESS:?the address of this machine}
       QUORIS_CONF_NODES: ${QUORIS_NODES:-3}
+      QUORIS_CONF_CLUSTER_REQUIRE_JOIN: "yes"
       QUORIS_CONF_ADMIN_PORT: 7100
       QUORIS_CONF_REQUIREPASS: ${QUORIS_PASSWORD:?what clients have to say}
       QUORIS_PASSWORD: ${QUORIS_PASSWORD}

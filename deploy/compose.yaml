@@ -14,7 +14,7 @@ version: "2.4"
 x-node: &node
   image: quoris:latest
   restart: unless-stopped
-  command: [--nodes, "3", --port, "6379", --bind, 0.0.0.0, --protected-mode, "no", --dir, /data]
+  command: [--nodes, "3", --port, "6379", --bind, 0.0.0.0, --protected-mode, "no", --dir, /data, --cluster-require-join, "yes"]
   # Each node hands its leadership over before it stops.
   stop_grace_period: 20s
 

@@ -45,6 +45,7 @@ data:
     admin-port 9121
     dir /data
     maxmemory 1024mb
+    cluster-require-join yes
     cluster-secret-file /run/secrets/quoris/cluster-secret
 
 ---
@@ -195,7 +196,7 @@ spec:
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        checksum/config: 3369d94d33349ab7012b6c210a802eec2dc88c303cc963ffc2f4310d6b976504
+        checksum/config: e1db02cb84687e4dc01ffe527394c0abdc3866c05232a7bec4277608e92a91de
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

@@ -30,6 +30,27 @@ pub struct Recruit {
     pub zone: String,
     key_count: u64,
     view: View,
+    join_state: JoinState,
+}
+
+/// `cluster_join_state` in `CLUSTER INFO`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum JoinState {
+    Standalone,
+    Waiting,
+    Claimed,
+    Joined,
+}
+
+impl JoinState {
+    fn parse(text: Option<&str>) -> Self {
+        match text {
+            Some("waiting") => Self::Waiting,
+            Some("claimed") => Self::Claimed,
+            Some("joined") => Self::Joined,
+            _ => Self::Standalone,
+        }
+    }
 }
 
 /// What the named nodes are, taken together.
@@ -109,22 +130,41 @@ impl Recruit {
         Endpoint::joining(self.address.clone(), self.candidate.id.to_string())
     }
 
-    /// Whether it belongs to a cluster of several nodes.
+    /// Whether it belongs to a cluster, as opposed to being standalone or waiting to join.
     pub fn has_joined(&self) -> bool {
-        self.view.members().count() > 1
+        self.join_state == JoinState::Joined || self.view.members().count() > 1
     }
 
-    /// Whether it has no keys.
+    /// Whether it serves no data until it joins a cluster.
+    pub fn awaits_join(&self) -> bool {
+        matches!(self.join_state, JoinState::Waiting | JoinState::Claimed)
+    }
+
+    /// Whether it can join without destroying data. A claimed node preserves its keys when it joins.
     pub fn is_empty(&self) -> bool {
-        self.key_count == 0
+        self.key_count == 0 || self.join_state == JoinState::Claimed
+    }
+
+    /// A warning for the operator if the node accepted writes that its cluster does not have.
+    pub fn lost_writes(&self) -> Option<String> {
+        (self.join_state == JoinState::Claimed && self.key_count > 0).then(|| {
+            format!(
+                "{} holds {} that never reached the cluster; it preserves the writes under \
+                 lost-writes/ in its data directory, list them with `cluster-cli log print`",
+                self.address,
+                counted(self.key_count, "key")
+            )
+        })
     }
 
     fn check_empty(&self) -> Outcome {
         if self.is_empty() {
             return Ok(());
         }
+        let first =
+            if self.awaits_join() { " after CONFIG SET cluster-require-join no" } else { "" };
         Err(Failure::refused(format!(
-            "{} holds {}; name empty nodes only, or empty it with FLUSHALL",
+            "{} holds {}; name empty nodes only, or empty it with FLUSHALL{first}",
             self.address,
             counted(self.key_count, "key")
         )))
@@ -158,8 +198,8 @@ fn judge(recruits: &[Recruit]) -> Outcome<Found> {
             )));
         }
     }
-    // One node by itself is a whole cluster from its first start on.
-    if members.len() == recruits.len() || recruits.len() == 1 {
+    // One standalone node is a whole cluster from its first start on.
+    if members.len() == recruits.len() || matches!(recruits, [only] if !only.awaits_join()) {
         return Ok(Found::Formed(recruits[0].view.clone()));
     }
     if let Some(member) = members.first() {
@@ -167,6 +207,13 @@ fn judge(recruits: &[Recruit]) -> Outcome<Found> {
             "{} was told to form a cluster with these nodes, but not all of them were; stop them, \
              empty their data directories and create it anew",
             member.address
+        )));
+    }
+    if let Some(claimed) = recruits.iter().find(|node| node.lost_writes().is_some()) {
+        return Err(Failure::refused(format!(
+            "{} holds keys and is at the address of a member of a running cluster; bring it back \
+             with `cluster-cli replace-node`",
+            claimed.address
         )));
     }
     recruits.iter().try_for_each(Recruit::check_empty)?;
@@ -181,6 +228,8 @@ pub async fn ask(address: &Endpoint, password: Option<&str>) -> Outcome<Recruit>
         Failure::refused(format!("{address} calls itself {id:?}, which is no node id"))
     })?;
     let view = node.view().await?;
+    let info = fields(&node.call(&["CLUSTER", "INFO"]).await?);
+    let join_state = JoinState::parse(info.get("cluster_join_state").map(String::as_str));
     let key_count = key_count(&fields(&node.call(&["INFO", "keyspace"]).await?));
     let settings = settings(&mut node).await?;
     Ok(Recruit {
@@ -189,6 +238,7 @@ pub async fn ask(address: &Endpoint, password: Option<&str>) -> Outcome<Recruit>
         zone: settings.get("cluster-zone").cloned().unwrap_or_default(),
         key_count,
         view,
+        join_state,
     })
 }
 
@@ -256,7 +306,7 @@ mod tests {
         view.shards[0].members[0].id = id.to_string();
         let place = place(&address, &BTreeMap::new()).expect("there is room for a bus port");
         let (candidate, zone) = (Candidate { id, place }, String::new());
-        Recruit { address, candidate, zone, key_count: 0, view }
+        Recruit { address, candidate, zone, key_count: 0, view, join_state: JoinState::Standalone }
     }
 
     /// Nodes that see each other as one cluster.

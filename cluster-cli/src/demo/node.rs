@@ -75,6 +75,7 @@ impl Process {
         let child = Command::new(&self.program)
             .args(["--port", &first.port.to_string(), "--bind", &first.host])
             .args(["--nodes", &count.to_string(), "--admin-port", &self.admin_port.to_string()])
+            .args(["--cluster-require-join", "yes"])
             .arg("--dir")
             .arg(&self.dir)
             .stdin(Stdio::null())

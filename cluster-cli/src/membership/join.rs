@@ -13,6 +13,7 @@ use crate::{
     client::Client,
     create::{ask_for_key, take},
     failure::{Code, Failure, Outcome},
+    output::tell,
     progress::Progress,
     recruit::Recruit,
     survey::{Survey, number},
@@ -39,6 +40,9 @@ pub enum Home<'a> {
 pub async fn invite(client: &mut Client, node: &Recruit, home: Home<'_>) -> Outcome {
     if node.has_joined() {
         return Ok(());
+    }
+    if let Some(warning) = node.lost_writes() {
+        tell(format_args!("warning: {warning}"));
     }
     let (id, place) = (node.candidate.id.to_string(), &node.candidate.place);
     let (port, bus_port) = (place.port.to_string(), place.bus_port.to_string());

@@ -152,6 +152,13 @@ async fn look(nodes: &[Endpoint], password: Option<&str>) -> Outcome<(Vec<Seat>,
     for (node, holder) in nodes.iter().zip(holders) {
         seats.push(Seat { address: node.address().clone(), holder: holder? });
     }
+    if let ([seat], [node]) = (&mut seats[..], &nodes[..])
+        && matches!(seat.holder, Holder::Empty(_))
+        && !recruit::ask(node, password).await?.awaits_join()
+    {
+        // A single standalone node already serves, so there is nothing to form.
+        seat.holder = Holder::Stranger;
+    }
     if !seats.iter().any(|seat| matches!(seat.holder, Holder::Member(_))) {
         return Ok((seats, None));
     }

@@ -72,8 +72,8 @@ pub enum Step {
 /// whether removed nodes are to be used again.
 pub fn next_step(seats: &[Seat], view: Option<&View>, copies: usize, resets: bool) -> Step {
     let silence = seats.iter().find_map(Seat::silence);
-    if seats.len() == 1 && view.is_none() {
-        // A node by itself is a whole cluster, and may have keys.
+    if seats.len() == 1 && view.is_none() && !seats[0].is_empty() {
+        // A node by itself is a whole cluster, and may have keys. An empty one may be waiting to join.
         return silence.map_or(Step::Rest, |reason| Step::Wait(reason.into()));
     }
     if let Some(seat) = seats.iter().find(|seat| seat.holder == Holder::Stranger) {

@@ -45,6 +45,14 @@ impl Admin for ClusterAdmin {
         self.0.asked(from, at, &news)
     }
 
+    fn claim(&self, cluster_id: &str) {
+        if let Ok(cluster) = cluster_id.parse()
+            && let Err(error) = self.0.claim(cluster)
+        {
+            tracing::error!(%error, "failed to store the claim");
+        }
+    }
+
     fn hand_over(&self, group: GroupId, to: RaftId) -> LocalBoxFuture<'static, Result<(), String>> {
         let shard = self.0.shard_group().filter(|shard| *shard.group() == group);
         let cluster = Rc::clone(&self.0);

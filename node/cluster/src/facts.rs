@@ -2,7 +2,7 @@
 
 use quoris_consensus::GroupStatus;
 use quoris_topology::format::{Health, Link, MessageCount};
-use quoris_topology::{LeaderHints, NodeId, Topology, View};
+use quoris_topology::{LeaderHints, NodeId, View};
 
 use super::Cluster;
 
@@ -137,7 +137,11 @@ impl Cluster {
 
     /// The topology as this node shows it to clients, those who come by TLS or others.
     pub fn with_view<R>(&self, tls: bool, show: impl FnOnce(&View<'_>) -> R) -> R {
-        let topology: &Topology = &self.topology();
+        let topology = &if self.awaits_join() {
+            self.topology_without_slots().into()
+        } else {
+            self.topology()
+        };
         let hints: &LeaderHints = &self.hints.borrow();
         show(&View {
             topology,

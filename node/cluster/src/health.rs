@@ -107,6 +107,11 @@ impl Peers {
         self.by_id.get(&node).is_some_and(|peer| peer.pong_received_ms > 0)
     }
 
+    /// Whether the last ping to a node failed.
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.by_id.get(&node).is_some_and(|peer| peer.is_silent)
+    }
+
     /// For how long a node has not answered; nothing while it does.
     pub fn silent_for(&self, node: NodeId, now: Instant) -> Duration {
         let silent = self.by_id.get(&node).filter(|peer| peer.is_silent);

@@ -55,6 +55,9 @@ impl Cluster {
         local: String,
         hash_seed: [u8; 16],
     ) -> Result<Plan, String> {
+        if self.awaits_join() {
+            return Err("this node has not joined its cluster yet: ask a member".to_owned());
+        }
         self.make_known(local).await?;
         let topology = self.topology();
         let change = match topology.node(node) {

@@ -51,6 +51,7 @@ mod founding;
 mod health;
 mod identity;
 mod invitations;
+mod joining;
 mod leaders;
 mod machine;
 mod members;
@@ -79,9 +80,9 @@ use quoris_consensus::{
 };
 use quoris_storage::{Disk, Meta, MetaError};
 use quoris_topology::{
-    Address, Epoch, JobId, LeaderHints, NodeId, Plan, PlanKey, ShardId, Topology,
+    Address, ClusterId, Epoch, JobId, LeaderHints, NodeId, Plan, PlanKey, ShardId, Topology,
 };
-use quoris_world::journal::Journal;
+use quoris_world::journal::{Event, Journal};
 use quoris_world::{Clock, World};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -95,6 +96,7 @@ pub use self::formation::{Formation, FormationError};
 use self::health::Moment;
 pub use self::identity::{Identity, raft_id};
 pub use self::invitations::{NotForgotten, Place};
+pub use self::joining::JoinState;
 use self::machine::{TopologyMachine, Waiting};
 pub use self::migrations::Progress;
 pub use self::options::{ClusterOptions, LocalAddress};
@@ -135,6 +137,10 @@ pub struct Cluster {
     /// See [`Cluster::judge_coverage`].
     is_down: Cell<bool>,
     removal: Removal,
+    /// The cluster that expects a member at this node's address; see [`joining`].
+    claim: Cell<Option<ClusterId>>,
+    /// Derived from [`Cluster::join_state`], because every batch of commands checks it.
+    awaits_join: Cell<bool>,
     /// Under which address the node last had itself recorded.
     last_local: RefCell<Option<Address>>,
     hints: RefCell<LeaderHints>,
@@ -190,7 +196,11 @@ impl Cluster {
         addresses.record(&topology);
         let versions = Versions::new(engine_version);
         versions.judge(formation.me(), &topology);
-        Ok(Rc::new(Self {
+        let claim = formation::stored_claim(&*meta)?;
+        if let Some(path) = formation.preserved_writes() {
+            world.journal.note(Event::WritesLost { path: path.display().to_string() });
+        }
+        let cluster = Rc::new(Self {
             formation,
             options: RefCell::new(Rc::new(options)),
             clock: Rc::clone(&world.clock),
@@ -203,6 +213,8 @@ impl Cluster {
             is_formed: Cell::new(false),
             is_down: Cell::new(false),
             removal,
+            claim: Cell::new(claim),
+            awaits_join: Cell::new(false),
             last_local: RefCell::new(last_local),
             hints: RefCell::default(),
             health: RefCell::default(),
@@ -223,7 +235,9 @@ impl Cluster {
             changes: watch::channel(()).0,
             turned: OnceCell::new(),
             tasks: Tasks::default(),
-        }))
+        });
+        cluster.refresh_join_state();
+        Ok(cluster)
     }
 
     /// Starts the topology group beside the shard's, founds both if that is up
@@ -308,6 +322,7 @@ impl Cluster {
     /// Replaces what this node was told, after `CONFIG SET`.
     pub fn configure(&self, options: ClusterOptions) {
         *self.options.borrow_mut() = Rc::new(options);
+        self.refresh_join_state();
         self.judge_coverage();
         self.changes.send_replace(());
         self.turn(Turn::Topology);
@@ -439,6 +454,7 @@ impl Cluster {
             tracing::warn!("keep the topology for the next start: {error}");
         }
         let before = self.topology.replace(Rc::new(topology.clone()));
+        self.refresh_join_state();
         // What has changed while this node was down is no news to the others.
         if was_formed {
             self.note_changes(&before, topology);

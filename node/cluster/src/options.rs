@@ -7,6 +7,8 @@ use quoris_topology::{Address, EndpointType};
 pub struct ClusterOptions {
     /// `cluster-enabled`: answer `CLUSTER …`.
     pub is_enabled: bool,
+    /// `cluster-require-join`.
+    pub requires_join: bool,
     /// Where this node is to be reached.
     pub address: LocalAddress,
     /// `cluster-preferred-endpoint-type`.

@@ -5,8 +5,6 @@ use quoris_topology::{Routing, SLOT_COUNT, Slot};
 
 use super::Cluster;
 
-const REMOVED: &str = "CLUSTERDOWN This node was removed from its cluster";
-
 /// What to do with a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
@@ -43,14 +41,14 @@ impl Cluster {
         let topology = self.topology.borrow();
         let home = topology.node(self.formation.me()).map(|node| node.shard);
         let owner = topology.shard_of(slot).map(|shard| shard.id);
-        owner.is_some() && owner == home && !self.is_down.get() && !self.is_removed()
+        owner.is_some() && owner == home && !self.is_down.get() && self.refusal().is_none()
     }
 
     /// Where a command for `slot` goes. `leads`: this node leads its own shard. `readonly`: the
     /// connection has said `READONLY` and the command only reads. `tls`: it is told ports for TLS.
     pub fn route(&self, slot: Slot, leads: bool, readonly: bool, tls: bool) -> Route {
-        if self.is_removed() {
-            return Route::Down(REMOVED.to_owned());
+        if let Some(refusal) = self.refusal() {
+            return Route::Down(refusal.to_owned());
         }
         let topology = self.topology.borrow();
         let hints = self.hints.borrow();

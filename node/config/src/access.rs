@@ -78,6 +78,7 @@ getters! {
 
     nodes -> u16 = number("nodes") => |n| n as u16;
     cluster_enabled -> bool = flag("cluster-enabled");
+    cluster_require_join -> bool = flag("cluster-require-join");
     cluster_secret_file -> Option<&Path> = text("cluster-secret-file") => path;
     cluster_node_timeout -> Duration = number("cluster-node-timeout") => milliseconds;
     /// None for never.

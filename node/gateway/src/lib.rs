@@ -31,6 +31,7 @@
 
 mod applying;
 mod blocking;
+mod claims;
 pub mod commands;
 mod connection;
 mod crowd;

@@ -64,11 +64,22 @@ impl Gateway {
     pub fn hindrance(&self) -> Option<&'static str> {
         if self.shard.loading.is_reading() {
             Some("it is reading its data")
+        } else if self.blocks_readiness_until_joined() {
+            Some("it has not joined its cluster")
         } else if self.shard.status().standing.leader.is_none() {
             Some("it knows no leader of its shard")
         } else {
             None
         }
+    }
+
+    /// Nodes that were added to a process by raising `nodes` can only form their shard once the other
+    /// processes have been restarted too, and a rolling update waits for readiness. So among nodes
+    /// that wait to join, only the first of a process counts.
+    fn blocks_readiness_until_joined(&self) -> bool {
+        let config = self.config.borrow();
+        let is_first = config.host_ports().is_none_or(|ports| *ports.start() == config.main_port());
+        self.cluster().awaits_join() && is_first
     }
 }
 

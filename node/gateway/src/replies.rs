@@ -33,8 +33,6 @@ errors! {
     CLUSTER_DOWN = "CLUSTERDOWN The cluster is down";
     /// This node's state is not that of its shard: see [`crate::verify`].
     WRONG_STATE = "CLUSTERDOWN This node differs from its shard and is being rebuilt";
-    /// What this node holds is out of date for ever: see `CLUSTER RESET`.
-    REMOVED = "CLUSTERDOWN This node was removed from its cluster";
     /// Leadership was lost before the write reached any log, and the new leader is not known yet.
     /// Nothing was executed: retry.
     TRY_AGAIN = "TRYAGAIN The write was not accepted because leadership is changing hands";

@@ -15,7 +15,7 @@ use crate::gateway::Gateway;
 use crate::pubsub::{self, NodeMessages};
 use crate::turn::Failure;
 use crate::waits::Pause;
-use crate::{blocking, defrag, failing, flush, samples, stranded, upkeep, upstream};
+use crate::{blocking, claims, defrag, failing, flush, samples, stranded, upkeep, upstream};
 
 /// How long a node that stops waits for the commands under way.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -44,6 +44,7 @@ impl Gateway {
     pub fn go_on(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(upkeep::run(Rc::clone(self)));
         tasks.spawn_local(blocking::run(Rc::clone(self)));
+        tasks.spawn_local(claims::run(Rc::clone(self)));
         tasks.spawn_local(stranded::run(Rc::clone(self)));
         tasks.spawn_local(upkeep::watch_group(Rc::clone(self)));
         tasks.spawn_local(defrag::run(Rc::clone(self)));

@@ -46,6 +46,7 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
     let or_actual = |told: u16| if config.port() == 0 { ports.plain } else { told };
     ClusterOptions {
         is_enabled: config.cluster_enabled(),
+        requires_join: config.cluster_require_join(),
         address: LocalAddress {
             host: owned(config.cluster_announce_ip()),
             hostname: owned(config.cluster_announce_hostname()),

@@ -184,7 +184,7 @@ fn know_cluster<T: Transport>(
     let secret = told_secret(config, &*world.disk)?;
     let local = options.address.to_address();
     let formation =
-        Formation::load(&*world.disk, &*world.meta, &world.data, &local, secret, &*world.entropy)?;
+        Formation::load(&world.disk, &*world.meta, &world.data, &local, secret, &*world.entropy)?;
     let addresses = Addresses::default();
     let book = Arc::new(addresses.clone());
     let encryption = encryption_of(config, formation.encrypts());

@@ -275,12 +275,12 @@ impl Shard {
     }
 
     /// Whether its leader may serve clients: the shard has the settings that it was to have, the state
-    /// is not known to be wrong, and the cluster has not removed this node.
+    /// is not known to be wrong, and this node has joined its cluster and was not removed.
     #[inline]
     pub fn is_fit(&self) -> bool {
         self.pending_settings.are_settled()
             && !self.verifying.is_wrong()
-            && !self.cluster.is_removed()
+            && self.cluster.refusal().is_none()
     }
 
     /// Bytes of the log that are in memory.

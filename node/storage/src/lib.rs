@@ -38,6 +38,7 @@ mod frame;
 pub mod identity;
 pub mod journal;
 pub mod log;
+pub mod lost_writes;
 pub mod meta;
 pub mod snapshots;
 pub mod sync;
@@ -54,6 +55,7 @@ pub use log::{
     Archive, ArchivedSegment, Log, LogError, LogItem, LogOptions, LogTail, Record, RecordKind,
     Stamp, Stretch,
 };
+pub use lost_writes::{Discarded, LostWrites};
 pub use meta::{Compaction, DiskMeta, Meta, MetaError, open_meta};
 pub use snapshots::{
     PartialSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,

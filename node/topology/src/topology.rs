@@ -160,6 +160,11 @@ impl Topology {
         later.next().is_some_and(|node| node.raft_id() == raft_id)
     }
 
+    /// Whether the cluster has, or has ever had, more than one node.
+    pub fn has_had_peers(&self) -> bool {
+        self.nodes.len() > 1 || !self.removed.is_empty()
+    }
+
     /// All shards, in the order in which they joined.
     pub fn shards(&self) -> &[Shard] {
         &self.shards

@@ -28,6 +28,7 @@ mod users;
 mod versions;
 mod views;
 mod waiting;
+mod wiped;
 mod writer;
 
 use quoris_tests::cluster::Cluster;

@@ -11,6 +11,9 @@ data:
     admin-port 9121
     dir /data
     maxmemory {{ .Values.memory }}mb
+    {{- if gt (mul .Values.pods .Values.nodes) 1 }}
+    cluster-require-join yes
+    {{- end }}
     cluster-secret-file /run/secrets/quoris/cluster-secret
     {{- with .Values.config }}
 

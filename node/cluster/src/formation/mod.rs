@@ -33,9 +33,12 @@
 //! (no file)   alone, as on the first day.
 //! ```
 
+mod detached;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 
 use quoris_consensus::{GroupId, RaftId, Secret};
 use quoris_storage::{
@@ -62,6 +65,8 @@ const OWN: &[u8] = b"node/";
 const SECRET: &[u8] = b"node/secret";
 /// Whether the cluster has removed this node.
 const REMOVED: &[u8] = b"cluster/removed";
+/// The cluster that expects a member at the address of this standalone node.
+const CLAIM: &[u8] = b"cluster/claim";
 
 /// Why a node does not know what it belongs to.
 #[derive(Debug, thiserror::Error)]
@@ -118,6 +123,7 @@ pub struct Formation {
     plan: Plan,
     is_alone: bool,
     secret: Secret,
+    preserved_writes: Option<PathBuf>,
 }
 
 impl Formation {
@@ -128,13 +134,14 @@ impl Formation {
     /// # Errors
     /// One line that names the file and says what to do; see [`FormationError`].
     pub fn load(
-        disk: &dyn Disk,
+        shared_disk: &Arc<dyn Disk>,
         meta: &dyn Meta,
         data: &DataDir,
         address: &Address,
         secret: Option<Secret>,
         entropy: &dyn Entropy,
     ) -> Result<Self, FormationError> {
+        let disk = &**shared_disk;
         let id_of =
             |data: &DataDir| NodeId::from_str(&data.node_id()).expect("an identity has 40 digits");
         let path = data.path().join(FILE);
@@ -146,11 +153,24 @@ impl Formation {
             }
             let me = id_of(data);
             let plan = alone(me, address)?;
+            let seen = seen_topology(meta)?.and_then(|seen| seen.cluster_id());
+            if let Some(cluster) = seen.filter(|cluster| *cluster != plan.cluster_id) {
+                let problem =
+                    format!("missing, although this node is a member of cluster {cluster}");
+                return Err(FormationError::Corrupt { path, problem });
+            }
             let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;
-            return Ok(Self { me, plan, is_alone: true, secret });
+            return Ok(Self { me, plan, is_alone: true, secret, preserved_writes: None });
         };
         let me = id_of(data);
+        let mut preserved_writes = None;
         if record.stage == Stage::Accepted {
+            if stored_claim(meta)?.is_some() {
+                let preserved = detached::preserve_writes(shared_disk, data, me);
+                preserved_writes = preserved.map_err(io_error("preserve the log", &data.aof()))?;
+                // Before the wipe, so that a restart does not try to read a half-removed log.
+                store_claim(meta, None)?;
+            }
             wipe(disk, meta, data)?;
             // The plan was made for a node that thinks that it is there.
             remember_local_address(meta, address)?;
@@ -161,12 +181,17 @@ impl Formation {
         let planned = || record.plan.secret.as_ref().and_then(|secret| Secret::new(&*secret.0));
         let secret = secret.or_else(planned);
         let secret = secret.map_or_else(|| own_secret(meta, entropy), Ok)?;
-        Ok(Self { me, plan: record.plan, is_alone: false, secret })
+        Ok(Self { me, plan: record.plan, is_alone: false, secret, preserved_writes })
     }
 
     /// This node.
     pub fn me(&self) -> NodeId {
         self.me
+    }
+
+    /// Where this start preserved the writes that the node accepted before it joined, if any.
+    pub fn preserved_writes(&self) -> Option<&Path> {
+        self.preserved_writes.as_deref()
     }
 
     /// The plan that the cluster was formed by.
@@ -251,10 +276,34 @@ impl Formation {
     /// # Errors
     /// If the metadata cannot be read.
     pub fn first_topology(&self, meta: &dyn Meta) -> Result<Topology, MetaError> {
-        let seen = meta.get(SEEN)?.and_then(|bytes| Topology::restore(&bytes).ok());
-        let seen = seen.filter(|seen| seen.cluster_id() == Some(self.plan.cluster_id));
+        let seen =
+            seen_topology(meta)?.filter(|seen| seen.cluster_id() == Some(self.plan.cluster_id));
         Ok(seen.unwrap_or_else(|| Topology::of_plan(&self.plan)))
     }
+}
+
+fn seen_topology(meta: &dyn Meta) -> Result<Option<Topology>, MetaError> {
+    Ok(meta.get(SEEN)?.and_then(|bytes| Topology::restore(&bytes).ok()))
+}
+
+/// The cluster that has claimed this node's address, if any.
+///
+/// # Errors
+/// If the metadata cannot be read.
+pub fn stored_claim(meta: &dyn Meta) -> Result<Option<ClusterId>, MetaError> {
+    Ok(meta.get(CLAIM)?.and_then(|bytes| bytes.try_into().ok()).map(ClusterId::new))
+}
+
+/// Stores or removes the claim durably.
+///
+/// # Errors
+/// If the metadata cannot be written.
+pub fn store_claim(meta: &dyn Meta, cluster: Option<ClusterId>) -> Result<(), MetaError> {
+    match cluster {
+        Some(cluster) => meta.put(CLAIM, cluster.as_bytes())?,
+        None => meta.delete(CLAIM)?,
+    }
+    meta.flush()
 }
 
 /// Remembers a topology for the next start. It is a hint, and so not synced.
@@ -353,9 +402,9 @@ fn write(disk: &dyn Disk, path: &Path, record: &Record) -> Result<(), FormationE
     replace_private_file(disk, path, &bytes).map_err(io_error("write the file", path))
 }
 
-/// Removes what the groups of the lonely node have left. Nothing of it was ever
-/// promised to anybody: the node held no key when it took the plan, and has
-/// accepted no write since.
+/// Removes what the groups of the lonely node have left. The node held no key
+/// when it took the plan, or its writes have been preserved, and it has accepted
+/// no write since.
 fn wipe(disk: &dyn Disk, meta: &dyn Meta, data: &DataDir) -> Result<(), FormationError> {
     wipe_files(disk, data)?;
     Ok(wipe_records(meta, &WIPED)?)
@@ -411,8 +460,12 @@ fn own_secret(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<Secret, MetaErro
 
 fn alone(me: NodeId, address: &Address) -> Result<Plan, FormationError> {
     let cluster = ClusterId::new(derive("cluster", me));
-    let shard = ShardId::new(derive("shard", me));
-    Plan::alone(cluster, me, shard, address.clone()).map_err(FormationError::Address)
+    Plan::alone(cluster, me, own_shard(me), address.clone()).map_err(FormationError::Address)
+}
+
+/// The shard of a standalone node.
+fn own_shard(me: NodeId) -> ShardId {
+    ShardId::new(derive("shard", me))
 }
 
 /// A name that follows from the node's own, so that a node that is alone has

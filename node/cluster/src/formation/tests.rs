@@ -56,7 +56,7 @@ impl Node {
     fn load_with(&self, secret: Option<&str>) -> anyhow::Result<Formation> {
         let (address, secret) = (fixture::address(1), secret.and_then(Secret::new));
         Ok(self.try_start(|disk, meta, data| {
-            Formation::load(&**disk, meta, data, &address, secret, &Drawn::default())
+            Formation::load(disk, meta, data, &address, secret, &Drawn::default())
         })??)
     }
 

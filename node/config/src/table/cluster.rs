@@ -23,6 +23,11 @@ const DIRECTIVES: &[Directive] = &[
     .at_start(),
     flag("cluster-enabled", true, "Answer `CLUSTER` commands; `no` refuses them, as Redis does.")
         .at_start(),
+    flag(
+        "cluster-require-join",
+        false,
+        "Serve no data until the node has joined a cluster. Set it on every node that is meant for one: a node that restarts without its data directory would otherwise accept writes as a standalone server until a former peer reaches it.",
+    ),
     integer("cluster-port", PORT, 0, "TCP port of the bus between nodes; 0 for `port` + 10000.")
         .at_start()
         .nodes_own(),

@@ -71,6 +71,11 @@ pub trait Admin: 'static {
         Bytes::new()
     }
 
+    /// An authenticated peer of another cluster expected a different node at this address.
+    fn claim(&self, cluster_id: &str) {
+        let _ = cluster_id;
+    }
+
     /// Makes `to` the leader of the group, if this node leads it. Completes
     /// when that has begun, or with the reason why it has not.
     fn hand_over(&self, group: GroupId, to: RaftId) -> LocalBoxFuture<'static, Result<(), String>> {
@@ -119,8 +124,12 @@ impl Service for AdminService {
     ) -> Result<Response<wire::PingReply>, Status> {
         let caller = request.extensions().get::<Arc<Caller>>().map(|caller| caller.source);
         let at = caller.ok_or_else(|| Status::internal("a call from nowhere"))?;
-        let wire::PingRequest { cluster_id, from, news } = request.into_inner();
-        self.check(&cluster_id)?;
+        let wire::PingRequest { cluster_id, from, news, to } = request.into_inner();
+        self.check(&cluster_id).inspect_err(|_| {
+            if to.is_some_and(|to| to != self.0.raft_id()) {
+                self.0.claim(&cluster_id);
+            }
+        })?;
         let news = self.0.ping(from, at, news);
         Ok(Response::new(wire::PingReply { node: self.0.raft_id(), news }))
     }

@@ -79,7 +79,12 @@ impl Peers {
         cluster_id: &str,
         news: Bytes,
     ) -> io::Result<Bytes> {
-        let request = wire::PingRequest { cluster_id: cluster_id.to_owned(), from: me, news };
+        let request = wire::PingRequest {
+            cluster_id: cluster_id.to_owned(),
+            from: me,
+            news,
+            to: Some(target),
+        };
         let reply = self.admin(target)?.ping(request).await;
         let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         if reply.node == target {

@@ -72,6 +72,7 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         return Err(replies::REPLICAOF_IN_CLUSTER);
     }
     if !is_no_one {
+        gateway.check_membership()?;
         let port = parse_i64(&args[2]).and_then(|port| u16::try_from(port).ok());
         let port = port.ok_or(CommandError::fixed("ERR Invalid master port"))?;
         let master = Some((args[1].escape_ascii().to_string(), port));

@@ -157,8 +157,8 @@ impl Runner<'_> {
         if self.gateway.shard.verifying.is_wrong() {
             return Verdict::Refuse(replies::WRONG_STATE);
         }
-        if self.gateway.cluster().is_removed() {
-            return Verdict::Refuse(replies::REMOVED);
+        if let Err(refusal) = self.gateway.check_membership() {
+            return Verdict::Refuse(refusal);
         }
         if standing.leads {
             return Verdict::Here;

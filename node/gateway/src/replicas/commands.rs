@@ -40,6 +40,7 @@ const REPLCONF: NodeCommand = NodeCommand::new(
 );
 
 fn psync(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    cx.gateway.check_membership()?;
     let offset = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
     // It names the first byte that it does not have.
     let has = u64::try_from(offset).map_or(0, |next| next.saturating_sub(1));
@@ -48,6 +49,7 @@ fn psync(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
 }
 
 fn sync(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    cx.gateway.check_membership()?;
     cx.session.link.borrow_mut().get_or_insert_default();
     Ok(Outcome::Later(Box::pin(sync::begin(Rc::clone(cx.gateway), Rc::clone(cx.session)))))
 }

@@ -52,6 +52,9 @@ pub(crate) async fn change(
     loop {
         let (version, edit) = (cluster.topology().user_version() + 1, edit(gateway)?);
         let Some(wanted) = news(gateway, version, &edit) else { return Ok(edit) };
+        if cluster.awaits_join() {
+            gateway.check_membership()?;
+        }
         // What the others know is heard within a second after a start.
         if !cluster.knows_users() || !edit.set.roles.is_empty() && !knows_roles(gateway) {
             if started.elapsed() > timing.ping_interval() * 3 {

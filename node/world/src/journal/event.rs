@@ -136,6 +136,16 @@ pub enum Event {
         /// Those that differ where there is no majority.
         at_odds: Vec<Party>,
     },
+    /// A cluster expects a member at the address of this standalone node, which stopped serving.
+    NodeClaimed {
+        /// The ID of that cluster.
+        cluster: String,
+    },
+    /// This node acknowledged writes that its shard does not have.
+    WritesLost {
+        /// The directory on this node that holds a copy of them.
+        path: String,
+    },
     /// There were more events than could be noted.
     EventsLost {
         /// How many.
@@ -186,6 +196,8 @@ impl Event {
             | Event::ConfigChanged { .. }
             | Event::SnapshotTaken { .. }
             | Event::SnapshotFailed
+            | Event::NodeClaimed { .. }
+            | Event::WritesLost { .. }
             | Event::EventsLost { .. } => false,
         }
     }
@@ -249,6 +261,15 @@ impl fmt::Display for Event {
                 write!(f, "as of entry {index}, the state of {} differs {how}", nodes.join(", "))
             }
             Event::SnapshotFailed => f.write_str("a snapshot failed; see the node's log"),
+            Event::NodeClaimed { cluster } => {
+                write!(f, "stopped serving: cluster {cluster} expects a member at this address")
+            }
+            Event::WritesLost { path } => {
+                write!(
+                    f,
+                    "acknowledged writes were lost; list them with: cluster-cli log print {path}"
+                )
+            }
             Event::EventsLost { count } => write!(f, "{count} events were not noted"),
         }
     }

@@ -78,6 +78,7 @@ fn number(word: &[u8]) -> Result<u64> {
 
 fn begin(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
+    cx.gateway.check_membership()?;
     let offset = number(&args[2])?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Later(Box::pin(async move {

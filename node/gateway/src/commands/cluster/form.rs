@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{Cluster, PlanState};
+use quoris_cluster::{Cluster, JoinState, PlanState};
 use quoris_engine::spec::string;
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
@@ -103,7 +103,8 @@ pub(super) async fn form(gateway: &Rc<Gateway>, plan: Plan) -> Result<PlanState>
 async fn take(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Result<PlanState> {
     timeout(PATIENCE, drained(gateway)).await.map_err(|_| BUSY)?;
     let key_count = gateway.shard.key_count();
-    if key_count > 0 {
+    // The keys of a claimed node are preserved in `lost-writes/` at its restart.
+    if key_count > 0 && !matches!(cluster.join_state(), JoinState::Claimed(_)) {
         return Err(CommandError::text(format!(
             "ERR this node holds {key_count} keys, and only an empty one can be given a plan: \
              empty it with FLUSHALL"

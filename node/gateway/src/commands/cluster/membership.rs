@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{NotForgotten, Place, PlanState};
+use quoris_cluster::{JoinState, NotForgotten, Place, PlanState};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Reply, Writer};
@@ -81,12 +81,30 @@ pub(super) const FORGET: NodeCommand = NodeCommand::new(
 /// CLUSTER RESET [HARD | SOFT]
 pub(super) const RESET: NodeCommand = NodeCommand::new(
     admin("reset", "3.0.0", "Empties a node that was removed from its cluster.")
-        .differs("Only for a node that was removed; it always gets another id.")
+        .differs(
+            "A removed node always gets another id. A claimed node is released and keeps its data.",
+        )
         .sub_args(&[
             one_of("reset-type", &[token("hard", "HARD"), token("soft", "SOFT")]).optional()
         ]),
     reset,
 );
+
+/// CLUSTER CLAIM cluster-id
+pub(super) const CLAIM: NodeCommand = NodeCommand::new(
+    admin("claim", "7.2.0", "Stops a standalone node from serving until it joins a cluster.")
+        .differs("Not in Redis: nodes send it to the address of a member that lost its data.")
+        .sub_args(&[string("cluster-id")]),
+    claim,
+);
+
+fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let id = String::from_utf8_lossy(&args[2]).parse();
+    let id = id.map_err(|problem| refused(format!("Invalid cluster: {problem}")))?;
+    cluster(cx)?.claim(id).map_err(refused)?;
+    reply.ok();
+    Ok(Outcome::Done)
+}
 
 /// A new node, as somebody describes it.
 struct Newcomer {
@@ -260,6 +278,11 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     }
     if args.try_get(2).is_some_and(|word| !is(word, "hard") && !is(word, "soft")) {
         return Err(error::SYNTAX);
+    }
+    if matches!(cluster.join_state(), JoinState::Claimed(_)) {
+        cluster.release_claim().map_err(refused)?;
+        reply.ok();
+        return Ok(Outcome::Done);
     }
     if cluster.formation().is_alone() && cluster.is_alone() && !cluster.is_removed() {
         // It is what a reset would make of it.

@@ -40,7 +40,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 45 = [
+subcommands!(SUBCOMMANDS: 46 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -70,6 +70,7 @@ subcommands!(SUBCOMMANDS: 45 = [
     membership::MEET,
     membership::FORGET,
     membership::RESET,
+    membership::CLAIM,
     refused::ADDSLOTS,
     refused::ADDSLOTSRANGE,
     refused::DELSLOTS,
@@ -123,6 +124,8 @@ const HELP_LINES: &[&str] = &[
     "    Return the next bytes of that snapshot.",
     "CANCELSLOTMIGRATIONS",
     "    Cancel all migrations that are not decided.",
+    "CLAIM <cluster-id>",
+    "    Stop this standalone node from serving until it joins a cluster. RESET undoes it.",
     "COUNT-FAILURE-REPORTS <node-id>",
     "    Return 1 if this node takes <node-id> for failed, otherwise 0.",
     "COUNTKEYSINSLOT <slot>",

@@ -11,7 +11,6 @@ use quoris_topology::format::{Field, InfoFacts, Liveness, ShardEntry, SlotsEntry
 
 use super::{cluster, spec};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
-use crate::replies;
 
 /// Views that are an operator's.
 const ADMIN: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
@@ -85,7 +84,10 @@ pub(super) const COUNT_FAILURE_REPORTS: NodeCommand = NodeCommand::new(
 /// The cluster as clients are to use it. Who asks a node that was removed has to ask another one.
 fn serving(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = cluster(cx)?;
-    if cluster.is_removed() { Err(replies::REMOVED) } else { Ok(cluster) }
+    if cluster.is_removed() {
+        cx.gateway.check_membership()?;
+    }
+    Ok(cluster)
 }
 
 fn slots(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -181,6 +183,7 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
         ("cluster_nodes_equal", found.right.len().to_string()),
         ("cluster_nodes_wrong", cluster.names_of(&found.wrong)),
         ("cluster_nodes_at_odds", cluster.names_of(&found.at_odds)),
+        ("cluster_join_state", cluster.join_state().as_str().to_owned()),
         ("cluster_node_released", u8::from(cluster.is_released()).to_string()),
     ];
     for (name, value) in fields {

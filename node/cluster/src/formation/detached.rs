@@ -1,0 +1,61 @@
+//! Preserves the writes that a node accepted as a standalone server before its cluster claimed it.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quoris_storage::{
+    DataDir, Discarded, Disk, Log, LogOptions, LostWrites, Record, RecordKind, Snapshots,
+};
+use quoris_topology::NodeId;
+
+use super::own_shard;
+
+const READ_BYTES: usize = 1 << 20;
+
+const REASON: &str = "This node started without its data directory and accepted these writes as a \
+                      standalone server. They never reached the cluster.";
+
+/// Copies the standalone log and snapshot to `lost-writes/`, unless no client has written.
+pub(super) fn preserve_writes(
+    disk: &Arc<dyn Disk>,
+    data: &DataDir,
+    me: NodeId,
+) -> io::Result<Option<PathBuf>> {
+    let log = Log::open(Arc::clone(disk), &data.aof(), LogOptions::default())?;
+    let read = |from| Ok(log.read(from, u64::MAX, READ_BYTES)?);
+    let snapshots =
+        Snapshots::open(Arc::clone(disk), &data.snapshots(), &own_shard(me).to_string());
+    let snapshot = snapshots?.latest()?;
+    if snapshot.is_none() && !has_client_writes(&read)? {
+        return Ok(None);
+    }
+    let discarded = Discarded { reason: REASON, first: 0, read: &read, snapshot };
+    let name = format!("{}standalone-{me}", LostWrites::ACKNOWLEDGED);
+    let path = LostWrites::new(Arc::clone(disk), data.path()).preserve(&name, &discarded)?;
+    tracing::error!(
+        path = %path.display(),
+        "writes accepted before this node joined never reached the cluster; they are preserved, \
+         list them with `cluster-cli log print`"
+    );
+    Ok(Some(path))
+}
+
+fn has_client_writes(read: &dyn Fn(u64) -> io::Result<Vec<Record>>) -> io::Result<bool> {
+    let mut next = 0;
+    loop {
+        let records = read(next)?;
+        let Some(last) = records.last() else { return Ok(false) };
+        next = last.index + 1;
+        if records.iter().any(is_client_write) {
+            return Ok(true);
+        }
+    }
+}
+
+/// The entries that a node proposes by itself start with a command named `quoris.*`.
+fn is_client_write(record: &Record) -> bool {
+    // The name is the third line of a RESP request.
+    let name = record.payload.split(|byte| *byte == b'\n').nth(2);
+    record.kind == RecordKind::Batch && !name.is_some_and(|name| name.starts_with(b"quoris."))
+}

@@ -1,0 +1,148 @@
+//! Keeps a node that is meant for a cluster from serving data before it has joined.
+//!
+//! A node with an empty data directory starts as a standalone server that owns every slot. If it is
+//! really a member that lost its directory, clients of the cluster still send it commands, and the
+//! writes it acknowledges never reach the cluster. Two things prevent that:
+//!
+//! - `cluster-require-join`, which is effective from the first command.
+//! - A *claim*: a member reports that its cluster lists another node at this address. The claim is
+//!   stored durably. It must be authenticated, or any peer could disable a standalone server, so it
+//!   arrives either as a ping with the secret from `cluster-secret-file`, or as `CLUSTER CLAIM` on
+//!   the client port, which needs the same permissions as `SHUTDOWN`.
+//!
+//! Writes accepted before a claim are preserved when the node joins; see [`super::formation`].
+
+use quoris_storage::MetaError;
+use quoris_topology::{Change, ClusterId, Node, NodeId, Topology};
+use quoris_world::journal::Event;
+
+use super::{Cluster, Turn, formation};
+
+const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
+const REMOVED: &str = "CLUSTERDOWN This node was removed from its cluster";
+
+/// Whether a node belongs to a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinState {
+    /// It has never joined one, and serves all slots itself.
+    Standalone,
+    /// It has never joined one, and `cluster-require-join` is set.
+    Waiting,
+    /// It has never joined one, and this cluster expects a member at its address.
+    Claimed(ClusterId),
+    /// It has taken a plan, or invited another node.
+    Joined,
+}
+
+impl JoinState {
+    /// The value of `cluster_join_state` in `CLUSTER INFO`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Standalone => "standalone",
+            Self::Waiting => "waiting",
+            Self::Claimed(_) => "claimed",
+            Self::Joined => "joined",
+        }
+    }
+}
+
+impl Cluster {
+    /// Whether this node belongs to a cluster.
+    pub fn join_state(&self) -> JoinState {
+        if !self.formation.is_alone() || self.topology.borrow().has_had_peers() {
+            JoinState::Joined
+        } else if let Some(cluster) = self.claim.get() {
+            JoinState::Claimed(cluster)
+        } else if self.options.borrow().requires_join {
+            JoinState::Waiting
+        } else {
+            JoinState::Standalone
+        }
+    }
+
+    /// Whether this node must join a cluster before it serves data.
+    #[inline]
+    pub fn awaits_join(&self) -> bool {
+        self.awaits_join.get()
+    }
+
+    /// The error for every data command while this node is outside its cluster: before it has
+    /// joined, or after it was removed.
+    #[inline]
+    pub fn refusal(&self) -> Option<&'static str> {
+        if self.is_removed() {
+            Some(REMOVED)
+        } else if self.awaits_join() {
+            Some(NOT_JOINED)
+        } else {
+            None
+        }
+    }
+
+    /// Records that `cluster` expects a member at this node's address. Has no effect on a node that
+    /// has joined a cluster. The caller must have authenticated the sender.
+    ///
+    /// # Errors
+    /// If the claim cannot be stored. The node stops serving nevertheless.
+    pub fn claim(&self, cluster: ClusterId) -> Result<(), MetaError> {
+        let is_free = matches!(self.join_state(), JoinState::Standalone | JoinState::Waiting);
+        if !is_free || self.accepted.borrow().is_some() {
+            return Ok(());
+        }
+        tracing::error!(
+            %cluster,
+            "a cluster expects a member at this address, but this node has no cluster state; it \
+             serves no data until it is brought in with `cluster-cli replace-node` or `operate`"
+        );
+        self.journal.note(Event::NodeClaimed { cluster: cluster.to_string() });
+        self.set_claim(Some(cluster))
+    }
+
+    /// Withdraws a claim, for `CLUSTER RESET`.
+    ///
+    /// # Errors
+    /// If the metadata cannot be written.
+    pub fn release_claim(&self) -> Result<(), MetaError> {
+        self.set_claim(None)
+    }
+
+    /// The members that do not answer pings and that this node is responsible for claiming: those of
+    /// its own shard, and all others if it is a leader.
+    pub fn silent_members(&self) -> Vec<Node> {
+        if self.is_removed() {
+            return Vec::new();
+        }
+        let (topology, health) = (self.topology(), self.health.borrow());
+        let is_leader = self.shard_group().is_some_and(|group| group.is_leader());
+        let shard = self.formation.shard().id;
+        let watched = topology.nodes().filter(|node| is_leader || node.shard == shard);
+        watched.filter(|node| health.is_silent(node.id)).cloned().collect()
+    }
+
+    /// Whether `node` has answered on the bus since this node started.
+    pub fn has_heard(&self, node: NodeId) -> bool {
+        self.health.borrow().was_heard(node)
+    }
+
+    /// Recomputes [`Cluster::awaits_join`] after one of its inputs has changed.
+    pub(super) fn refresh_join_state(&self) {
+        let state = self.join_state();
+        self.awaits_join.set(matches!(state, JoinState::Waiting | JoinState::Claimed(_)));
+    }
+
+    /// The topology with no slots assigned, as a Redis node reports it before it joins a cluster.
+    /// Otherwise cluster clients would send every command here.
+    pub(super) fn topology_without_slots(&self) -> Topology {
+        let mut topology = Topology::clone(&self.topology());
+        let shard = self.formation.shard().id;
+        topology.apply(Change::ReleaseSlots { shard, slots: topology.slots_of(shard) });
+        topology
+    }
+
+    fn set_claim(&self, cluster: Option<ClusterId>) -> Result<(), MetaError> {
+        self.claim.set(cluster);
+        self.refresh_join_state();
+        self.turn(Turn::Topology);
+        formation::store_claim(&*self.meta, cluster)
+    }
+}

@@ -1,0 +1,122 @@
+//! A node that is meant for a cluster serves no data until it has joined.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::TcpStream;
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::tool::cli;
+use quoris_tests::wait;
+use quoris_tests::wire::{Wire, ask, say, text};
+
+const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "1000"];
+const NOT_JOINED: &str = "CLUSTERDOWN This node has not joined its cluster yet";
+
+pub(super) fn wipe(node: &mut Node) {
+    node.kill();
+    fs::remove_dir_all(node.data()).expect("the node has stopped");
+    fs::create_dir(node.data()).expect("the path is free");
+}
+
+/// What `cluster-cli log print` shows for all copies under `lost-writes/`.
+pub(super) fn lost_writes(node: &Node) -> String {
+    let copies = fs::read_dir(node.data().join("lost-writes")).into_iter().flatten().flatten();
+    let print =
+        |copy: fs::DirEntry| cli(&["log", "print", &copy.path().to_string_lossy()]).success();
+    copies.map(print).collect()
+}
+
+fn operate(nodes: &[Node], options: &[&str]) -> String {
+    let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
+    let mut words = [&["operate", "--once"], options].concat();
+    words.extend(addresses.iter().map(String::as_str));
+    let ended = cli(&words);
+    assert_eq!(ended.code, Some(0), "{ended:#?}");
+    ended.stderr
+}
+
+#[test]
+fn the_directive_blocks_data_until_the_node_joins() {
+    let nodes = [Node::start(&["--cluster-require-join", "yes"])];
+    let address = nodes[0].address();
+    let commands = ["SET a 1", "GET a", "DBSIZE", "FLUSHALL", "EVAL return 0", "ACL SETUSER u on"];
+    for command in commands.into_iter().chain(["REPLICAOF 127.0.0.1 1", "SYNC"]) {
+        assert_eq!(say(address, command), NOT_JOINED, "{command}");
+    }
+    assert!(say(address, "CLUSTER INFO").contains("cluster_state:fail"));
+    let slots = ask(address, "CLUSTER SLOTS").expect("it answers");
+    assert_eq!(slots.as_slice().map(<[_]>::len), Some(0));
+
+    operate(&nodes, &["--replicas", "0"]);
+    assert_eq!(say(address, "SET a 1"), "OK");
+}
+
+#[test]
+fn a_wiped_node_is_claimed_and_its_writes_are_preserved() {
+    let mut cluster = Cluster::start(1, 3, &TIMEOUT);
+    let wiped = cluster.leader_of("key");
+    let address = cluster.nodes[wiped].address();
+    assert_eq!(say(address, "SET key clustered"), "OK");
+    // With its peers down, nothing can tell the node what it was.
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    wipe(&mut cluster.nodes[wiped]);
+    cluster.nodes[wiped].restart();
+    assert_eq!(say(address, "SET stray detached"), "OK");
+
+    let peers = [(wiped + 1) % 3, (wiped + 2) % 3];
+    peers.into_iter().for_each(|peer| cluster.nodes[peer].restart());
+    wait::until("the node is claimed", || (say(address, "GET key") == NOT_JOINED).then_some(()));
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[wiped].restart();
+    assert_eq!(say(address, "SET stray again"), NOT_JOINED, "the claim is durable");
+
+    peers.into_iter().for_each(|peer| cluster.nodes[peer].restart());
+    let said = operate(&cluster.nodes, &[]);
+    assert!(said.contains("lost-writes/"), "{said}");
+    cluster.wait_until_whole();
+    assert_eq!(say(cluster.nodes[cluster.leader_of("key")].address(), "GET key"), "clustered");
+    assert!(lost_writes(&cluster.nodes[wiped]).contains("SET stray detached"));
+    assert!(cluster.nodes[wiped].log().contains("lost-writes/"));
+}
+
+#[test]
+fn a_claim_works_with_a_password_and_with_a_secret_file() {
+    let secret = tempfile::NamedTempFile::new().expect("a temporary file");
+    fs::write(&secret, "0123456789abcdef0123456789abcdef").expect("it is writable");
+    let secret = secret.path().to_string_lossy();
+    for extra in [&[][..], &["--cluster-secret-file", &secret]] {
+        let arguments = [&["--requirepass", "word", "--tls-cluster", "required"], extra].concat();
+        let mut nodes = [Node::start(&arguments), Node::start(&arguments)];
+        operate(&nodes, &["--replicas", "0", "--password", "word"]);
+        wipe(&mut nodes[1]);
+        nodes[1].restart();
+        let mut wire = Wire::connect(nodes[1].address()).expect("it listens");
+        wire.call(&["AUTH", "word"]).expect("it answers");
+        wait::until("the node is claimed", || {
+            (text(&wire.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
+        });
+    }
+}
+
+#[test]
+fn an_unauthenticated_peer_cannot_claim_a_node() {
+    let mut cluster = Cluster::start(2, 1, &TIMEOUT);
+    wipe(&mut cluster.nodes[1]);
+    let node = &mut cluster.nodes[1];
+    node.set_arguments(&["--requirepass", "other"]);
+    node.restart();
+    let mut bus = TcpStream::connect(("127.0.0.1", node.bus_port())).expect("it listens");
+    bus.write_all(b"\x16\x03\x01garbage").expect("it is open");
+    let claim = format!("CLUSTER CLAIM {}", "1".repeat(40));
+    assert!(say(node.address(), &claim).starts_with("NOAUTH"));
+
+    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut call = |words: &[&str]| text(&wire.call(words).expect("it answers"));
+    call(&["AUTH", "other"]);
+    wait::until("the former peer has tried", || {
+        let stats = call(&["INFO", "errorstats"]);
+        (!stats.contains("errorstat_NOAUTH:count=1\r")).then_some(())
+    });
+    assert_eq!(call(&["SET", "key", "value"]), "OK");
+}
