@@ -15,7 +15,7 @@ version: "2.4"
 x-node: &node
   image: quoris:latest
   restart: unless-stopped
-  command: [--nodes, "3", --port, "6379", --bind, 0.0.0.0, --dir, /data]
+  command: [--nodes, "3", --port, "6379", --bind, 0.0.0.0, --dir, /data, --cluster-require-join, "yes"]
   environment:
     QUORIS_CONF_REQUIREPASS: ${QUORIS_PASSWORD:?the password for clients}
     # For the health check.

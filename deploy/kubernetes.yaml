@@ -89,6 +89,7 @@ data:
     admin-port 9121
     dir /data
     maxmemory 1024mb
+    cluster-require-join yes
     requirepass-file /run/secrets/quoris/password
     cluster-secret-file /run/secrets/quoris/cluster-secret
 ---
@@ -244,7 +245,7 @@ spec:
         app.kubernetes.io/version: "0.1.0"
         app.kubernetes.io/managed-by: Helm
       annotations:
-        checksum/config: 2485e375fb800c04ff8b61c3cbe927de9a3263e1571ba0ae4de2cf410b6fe1ee
+        checksum/config: 62778c0fce984430d05cb3a292e131ae537168a1fd1e5c3556c84e2ee8b4d424
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

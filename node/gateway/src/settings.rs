@@ -10,10 +10,6 @@ use quoris_topology::EndpointType;
 
 use crate::connection::Ports;
 
-/// A silent node counts as failed no sooner than this. A leader is replaced much
-/// sooner, which does not depend on what others think of it.
-const NODE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-
 /// `appendfsync`.
 pub fn durability_of(config: &Config) -> Durability {
     match config.appendfsync() {
@@ -50,6 +46,7 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
     let or_actual = |told: u16| if config.port() == 0 { ports.plain } else { told };
     ClusterOptions {
         is_enabled: config.cluster_enabled(),
+        requires_join: config.cluster_require_join(),
         address: LocalAddress {
             host: owned(config.cluster_announce_ip()),
             hostname: owned(config.cluster_announce_hostname()),
@@ -65,7 +62,6 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
         },
         require_full_coverage: config.cluster_require_full_coverage(),
         balances_leaders: config.cluster_balance_leaders(),
-        node_timeout: config.cluster_node_timeout().max(NODE_TIMEOUT_MIN),
     }
 }
 

@@ -5,7 +5,7 @@
 //! cannot keep a node from opening its next segment.
 
 use quoris_config::Config;
-use quoris_consensus::Tcp;
+use quoris_consensus::{Tcp, UNAUTHENTICATED_MAX};
 use quoris_gateway::process::UNAUTHENTICATED_RESERVE;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -27,8 +27,7 @@ pub struct DescriptorBudget {
     files: usize,
     /// Zero without an admin port.
     pub admin: usize,
-    /// Connections to and from peers.
-    pub bus: usize,
+    bus: usize,
     /// Unauthenticated client connections beyond `clients`.
     pub unauthenticated: usize,
     /// The highest possible `maxclients`.
@@ -79,6 +78,11 @@ impl DescriptorBudget {
         let unauthenticated = (share / 12).min(UNAUTHENTICATED_RESERVE);
         let clients = share.saturating_sub(files + bus + unauthenticated);
         Self { limit, nodes, files, admin, bus, unauthenticated, clients }
+    }
+
+    /// The part of the bus's share that unauthenticated connections may take.
+    pub(crate) fn unauthenticated_on_bus(&self) -> usize {
+        (self.bus / 2).clamp(1, UNAUTHENTICATED_MAX)
     }
 
     /// Lowers `maxclients` to what the budget allows.

@@ -106,11 +106,12 @@ fn run_node<S: Future<Output = ()> + 'static>(
         .on_thread_start(process.adopt_thread())
         .build_local(tokio::runtime::LocalOptions::default())
         .context("start the runtime")?;
+    let bus_limit = process.descriptors.unauthenticated_on_bus();
     let process: Rc<dyn Process> = Rc::new(process);
     let mut config = config.clone();
     runtime.block_on(async {
         loop {
-            let node = match Node::start(config.clone(), &world).await {
+            let node = match Node::start_with_bus_limit(config.clone(), &world, bus_limit).await {
                 Ok(node) => node,
                 Err(StartError::Stopped) => return Ok(Exit::Shutdown),
                 Err(error) => return Err(error.into()),

@@ -24,7 +24,7 @@ pub struct SystemProcess {
     arena: Option<Arena>,
     /// How many nodes there are in the process.
     nodes: usize,
-    descriptors: DescriptorBudget,
+    pub(crate) descriptors: DescriptorBudget,
 }
 
 /// A part of the allocator that counts for itself.

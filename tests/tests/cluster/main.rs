@@ -6,6 +6,7 @@
 )]
 
 mod backup;
+mod bus;
 mod crashes;
 mod failover;
 mod followers;
@@ -27,6 +28,7 @@ mod users;
 mod versions;
 mod views;
 mod waiting;
+mod wiped;
 mod writer;
 
 use quoris_tests::cluster::Cluster;

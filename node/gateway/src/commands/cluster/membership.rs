@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quoris_cluster::{NotForgotten, Place, PlanState};
+use quoris_cluster::{JoinState, NotForgotten, Place, PlanState};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Reply, Writer};
@@ -22,14 +22,8 @@ use crate::gateway::Gateway;
 use crate::migrate::Target;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// How long a node may take to learn that it was removed: two pings.
-const RUMOUR: Duration = Duration::from_secs(3);
-/// How long its groups may take to go on without it.
-const RELEASE: Duration = Duration::from_secs(10);
 /// How often that is looked at.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long each step of a meeting may take.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 const NOT_MYSELF: CommandError =
     CommandError::fixed("ERR I tried hard but I can't forget myself...");
@@ -87,12 +81,30 @@ pub(super) const FORGET: NodeCommand = NodeCommand::new(
 /// CLUSTER RESET [HARD | SOFT]
 pub(super) const RESET: NodeCommand = NodeCommand::new(
     admin("reset", "3.0.0", "Empties a node that was removed from its cluster.")
-        .differs("Only for a node that was removed; it always gets another id.")
+        .differs(
+            "A removed node always gets another id. A claimed node is released and keeps its data.",
+        )
         .sub_args(&[
             one_of("reset-type", &[token("hard", "HARD"), token("soft", "SOFT")]).optional()
         ]),
     reset,
 );
+
+/// CLUSTER CLAIM cluster-id
+pub(super) const CLAIM: NodeCommand = NodeCommand::new(
+    admin("claim", "7.2.0", "Stops a standalone node from serving until it joins a cluster.")
+        .differs("Not in Redis: nodes send it to the address of a member that lost its data.")
+        .sub_args(&[string("cluster-id")]),
+    claim,
+);
+
+fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let id = String::from_utf8_lossy(&args[2]).parse();
+    let id = id.map_err(|problem| refused(format!("Invalid cluster: {problem}")))?;
+    cluster(cx)?.claim(id).map_err(refused)?;
+    reply.ok();
+    Ok(Outcome::Done)
+}
 
 /// A new node, as somebody describes it.
 struct Newcomer {
@@ -213,7 +225,8 @@ async fn ask_for_invitation(gateway: &Gateway, of: String, local: String) -> Res
     // Nodes of one cluster have one password, as a rule.
     let password = gateway.config.borrow().requirepass().map(|word| word.as_bytes().to_vec());
     let login: Vec<_> = password.into_iter().collect();
-    let mut peer = Target::connect(&gateway.dial, of, PATIENCE, &login).await?;
+    let limit = gateway.cluster().timing().membership_timeout();
+    let mut peer = Target::connect(&gateway.dial, of, limit, &login).await?;
     let cluster = gateway.cluster();
     let own = cluster.options().address.to_address();
     let host = if own.host.is_empty() { local } else { own.host };
@@ -266,6 +279,11 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     if args.try_get(2).is_some_and(|word| !is(word, "hard") && !is(word, "soft")) {
         return Err(error::SYNTAX);
     }
+    if matches!(cluster.join_state(), JoinState::Claimed(_)) {
+        cluster.release_claim().map_err(refused)?;
+        reply.ok();
+        return Ok(Outcome::Done);
+    }
     if cluster.formation().is_alone() && cluster.is_alone() && !cluster.is_removed() {
         // It is what a reset would make of it.
         if cx.gateway.shard.key_count() > 0 {
@@ -276,10 +294,10 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     }
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Later(Box::pin(async move {
-        if !comes_true(RUMOUR, || cluster.is_removed()).await {
+        if !comes_true(cluster.timing().ping_interval() * 3, || cluster.is_removed()).await {
             return Err(STAYS);
         }
-        if !comes_true(RELEASE, || cluster.is_released()).await {
+        if !comes_true(cluster.timing().membership_timeout(), || cluster.is_released()).await {
             return Err(NEEDED);
         }
         cluster.leave().map_err(refused)?;
