@@ -19,7 +19,7 @@ use super::roster::{Roster, in_record};
 use crate::gateway::Gateway;
 use crate::replies;
 
-/// How long to wait for topology or ping updates before checking again.
+/// How long to wait for the topology update that explains a refusal.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What is to become of users.
@@ -47,8 +47,8 @@ pub(crate) async fn change(
     edit: impl Fn(&Gateway) -> Result<Edit>,
 ) -> Result<Edit> {
     let cluster = gateway.cluster();
-    let (started, timing) = (Instant::now(), cluster.timing());
-    let deadline = started + timing.quorum_timeout();
+    let timing = cluster.timing();
+    let deadline = Instant::now() + timing.quorum_timeout();
     loop {
         let (version, edit) = (cluster.topology().user_version() + 1, edit(gateway)?);
         let Some(wanted) = news(gateway, version, &edit) else { return Ok(edit) };
