@@ -9,8 +9,9 @@ use quoris_tests::oracle::Redis;
 use quoris_tests::wire::{Wire, ask, say, text};
 
 /// Directives that the test cannot change without losing its connection or affecting the machine.
-const UNTOUCHED: [&str; 9] = [
+const UNTOUCHED: [&str; 10] = [
     "port",
+    "cluster-port",
     "bind",
     "tls-port",
     "requirepass",
