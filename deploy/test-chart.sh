@@ -76,7 +76,11 @@ say "the cluster serves"
 service=quoris.default.svc.cluster.local
 password=$(kubectl get secret quoris --output 'jsonpath={.data.password}' | base64 --decode)
 metrics_password=$(kubectl get secret quoris --output 'jsonpath={.data.metrics-password}' | base64 --decode)
-reply=$(REDISCLI_AUTH=$metrics_password redis-cli -h "$service" --user metrics get key 2>&1) || true
+# The Service has endpoints only after the first readiness probe that follows formation.
+for _ in $(seq 120); do
+    reply=$(REDISCLI_AUTH=$metrics_password redis-cli -h "$service" --user metrics get key 2>&1) && break
+    sleep 0.5
+done
 grep -q NOPERM <<<"$reply" || fail "the metrics user is not restricted: $reply"
 coproc client {
     target/python/bin/python tests/clients/redis_py.py cluster "$service" 6379 "$password" 2>"$complaints"
