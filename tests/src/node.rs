@@ -18,6 +18,8 @@ use crate::{binaries, wait};
 pub struct Node {
     dir: TempDir,
     ip: Ipv4Addr,
+    /// Whether `ip` is passed as `--bind`.
+    is_bound: bool,
     port: u16,
     bus_port: u16,
     arguments: Vec<String>,
@@ -46,6 +48,7 @@ impl Node {
         Node {
             dir: data,
             ip: Ipv4Addr::LOCALHOST,
+            is_bound: false,
             port: free_port(),
             bus_port: free_port(),
             arguments: arguments.iter().map(ToString::to_string).collect(),
@@ -99,6 +102,16 @@ impl Node {
         self.arguments = arguments.iter().map(ToString::to_string).collect();
     }
 
+    /// Binds it to `ip` from its next start on. Its arguments must not contain `--bind`.
+    pub fn set_bind(&mut self, ip: Ipv4Addr) {
+        (self.ip, self.is_bound) = (ip, true);
+    }
+
+    /// Sets the client port and the bus port for its next start.
+    pub fn set_ports(&mut self, ports: [u16; 2]) {
+        [self.port, self.bus_port] = ports;
+    }
+
     /// Its process id, while it runs.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
@@ -116,6 +129,9 @@ impl Node {
         };
         command.args(["--port", &self.port.to_string()]);
         command.args(["--cluster-port", &self.bus_port.to_string()]);
+        if self.is_bound {
+            command.args(["--bind", &self.ip.to_string()]);
+        }
         command.arg("--dir").arg(self.data()).args(&self.arguments);
         command
     }

@@ -1,126 +1,157 @@
-//! Where the nodes are: the bus's address book.
+//! The address book of the bus.
 //!
-//! Two sources. The topology *records* an address, and is right in the long
-//! run; but to agree on a new one the nodes must reach each other first. So a
-//! node that has moved says where it is with every ping, and what was *heard*
-//! counts until the record says something new.
+//! A node's *preferred* address is the one it last announced in a ping, or else the one in the
+//! topology. The announcement comes first because nodes must reach each other before they can commit
+//! a new address. When the preferred address does not work, [`super::discovery`] tests the other
+//! *candidates* and sets a *fallback*. Traffic is never sent to an untested candidate.
 //!
-//! A node that was not told its own address, as is usual in containers, cannot say
-//! that it has another. But its pings arrive from somewhere. While it does not
-//! answer where it should be, that is tried in turn with what is known; and if it
-//! answers there, whoever found it has the record put right.
-//!
-//! Who has left the cluster is in no record, but may be needed by a group for the
-//! very decision that lets it go. So where it was last is remembered.
+//! Removed nodes keep their entries, because a Raft group may need their votes to drop them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quoris_consensus::{AddressBook, RaftId};
 use quoris_topology::{Address, Topology};
 
-/// The address book. Cheap to clone; all clones are the same book.
+/// Relayed addresses that are kept per node.
+const RELAYED_MAX: usize = 4;
+
+/// The address book. Clones share the same entries.
 #[derive(Clone, Debug, Default)]
 pub struct Addresses(Arc<Mutex<BTreeMap<RaftId, Entry>>>);
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// All addresses are `host:port`.
+#[derive(Clone, Debug, Default)]
 struct Entry {
-    recorded: String,
-    /// What the node last said, if that is something else.
-    heard: Option<String>,
-    /// Where its pings come from.
-    seen: Option<IpAddr>,
-    /// That is what is being tried.
-    is_guessing: bool,
+    recorded: Option<String>,
+    announced: Option<String>,
+    /// The node's bind addresses and the source address of its pings, with its announced port.
+    observed: Vec<String>,
+    /// Addresses at which other nodes reach it, newest first.
+    relayed: VecDeque<String>,
+    fallback: Option<String>,
+    /// Whether the latest ping was answered. `None` before the first.
+    is_reachable: Option<bool>,
 }
 
 impl Entry {
-    fn known(&self) -> &String {
-        self.heard.as_ref().unwrap_or(&self.recorded)
+    fn preferred(&self) -> Option<&String> {
+        self.announced.as_ref().or(self.recorded.as_ref())
     }
 
-    fn has_name(&self) -> bool {
-        let host = self.known().rsplit_once(':').map_or("", |(host, _)| host);
-        host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
-    }
-
-    /// The known port, where its pings come from.
-    fn guess(&self) -> Option<String> {
-        let (_, port) = self.known().rsplit_once(':')?;
-        Some(at_port(&self.seen?.to_string(), port))
+    fn current(&self) -> Option<&String> {
+        self.fallback.as_ref().or(self.preferred())
     }
 }
 
 impl Addresses {
-    /// Notes what the topology says. Nodes that it has never known are forgotten.
+    fn book(&self) -> MutexGuard<'_, BTreeMap<RaftId, Entry>> {
+        self.0.lock().expect("no panic while held")
+    }
+
+    /// Takes the addresses from `topology`, and drops nodes that were never part of it.
     pub fn record(&self, topology: &Topology) {
-        let mut book = self.0.lock().expect("no panic while held");
-        let old = std::mem::take(&mut *book);
+        let mut book = self.book();
+        let mut old = std::mem::take(&mut *book);
         for node in topology.nodes() {
             let raft_id = node.id.raft_id();
+            let mut entry = old.remove(&raft_id).unwrap_or_default();
             let recorded = bus_address(&node.address());
-            let known = old.get(&raft_id).filter(|known| known.recorded == recorded).cloned();
-            book.insert(raft_id, known.unwrap_or(Entry { recorded, ..Entry::default() }));
+            if entry.recorded != recorded {
+                (entry.recorded, entry.announced) = (recorded, None);
+            }
+            book.insert(raft_id, entry);
         }
-        let left = old.into_iter().filter(|(node, _)| topology.was_removed(*node));
-        book.extend(left);
+        book.extend(old.into_iter().filter(|(node, _)| topology.was_removed(*node)));
     }
 
-    /// Notes where a node is that has left the cluster; its ping came from `at`.
-    pub fn hear_of_removed(&self, node: RaftId, address: &Address, at: IpAddr) {
-        let recorded = at_port(&at.to_string(), &address.bus_port.to_string());
-        let mut book = self.0.lock().expect("no panic while held");
-        book.entry(node).or_insert(Entry { recorded, ..Entry::default() });
+    /// Stores the address that `node` announces.
+    pub(super) fn set_announced(&self, node: RaftId, address: &Address) {
+        self.book().entry(node).or_default().announced = bus_address(address);
     }
 
-    /// Notes what a node says about itself.
-    pub fn hear(&self, node: RaftId, address: &Address) {
-        if let Some(entry) = self.0.lock().expect("no panic while held").get_mut(&node) {
-            let heard = bus_address(address);
-            entry.heard = (heard != entry.recorded).then_some(heard);
+    /// Stores other hosts at which `node` may listen on `port`. Returns whether they have changed.
+    pub(super) fn set_observed(&self, node: RaftId, hosts: &[IpAddr], port: u16) -> bool {
+        let observed: Vec<_> = hosts.iter().map(|host| join(&host.to_string(), port)).collect();
+        let mut book = self.book();
+        let entry = book.entry(node).or_default();
+        let has_changed = entry.observed != observed;
+        entry.observed = observed;
+        has_changed
+    }
+
+    /// Stores an address at which another node reaches `node`. Returns whether it is new.
+    pub(super) fn add_relayed(&self, node: RaftId, address: String) -> bool {
+        let mut book = self.book();
+        let Some(entry) = book.get_mut(&node) else { return false };
+        let is_new = !entry.relayed.contains(&address);
+        if is_new {
+            entry.relayed.push_front(address);
+            entry.relayed.truncate(RELAYED_MAX);
+        }
+        is_new
+    }
+
+    pub(super) fn set_reachable(&self, node: RaftId, is_reachable: bool) {
+        self.book().entry(node).or_default().is_reachable = Some(is_reachable);
+    }
+
+    /// Whether `node` answered the latest ping. `None` before the first.
+    pub(super) fn is_reachable(&self, node: RaftId) -> Option<bool> {
+        self.book().get(&node)?.is_reachable
+    }
+
+    pub(super) fn preferred(&self, node: RaftId) -> Option<String> {
+        self.book().get(&node)?.preferred().cloned()
+    }
+
+    /// The addresses worth testing: all alternatives if the current address has failed, and otherwise
+    /// the preferred address if a fallback is in use.
+    pub(super) fn candidates(&self, node: RaftId) -> Vec<String> {
+        let book = self.book();
+        let Some(entry) = book.get(&node) else { return Vec::new() };
+        let others = entry.recorded.iter().chain(&entry.observed).chain(&entry.relayed);
+        let others = others.filter(|_| entry.is_reachable == Some(false));
+        let mut candidates = Vec::new();
+        for address in entry.preferred().into_iter().chain(others) {
+            if Some(address) != entry.current() && !candidates.contains(address) {
+                candidates.push(address.clone());
+            }
+        }
+        candidates
+    }
+
+    /// Sends the traffic for `node` to `address`, at which it has just answered.
+    pub(super) fn switch_to(&self, node: RaftId, address: String) {
+        if let Some(entry) = self.book().get_mut(&node) {
+            entry.fallback = Some(address).filter(|address| Some(address) != entry.preferred());
         }
     }
 
-    /// Notes where a node's ping came from.
-    pub fn see(&self, node: RaftId, at: IpAddr) {
-        if let Some(entry) = self.0.lock().expect("no panic while held").get_mut(&node) {
-            entry.seen = Some(at);
+    /// Drops a fallback that has become the preferred address, so that it cannot mask the next move.
+    pub(super) fn drop_redundant_fallback(&self, node: RaftId) {
+        if let Some(entry) = self.book().get_mut(&node)
+            && entry.fallback.as_ref() == entry.preferred()
+        {
+            entry.fallback = None;
         }
-    }
-
-    /// A node did not answer where it was looked for.
-    pub fn look_elsewhere(&self, node: RaftId) {
-        if let Some(entry) = self.0.lock().expect("no panic while held").get_mut(&node) {
-            let is_elsewhere = entry.guess().is_some_and(|guess| guess != *entry.known());
-            entry.is_guessing = !entry.is_guessing && is_elsewhere;
-        }
-    }
-
-    /// Where a node is looked for, if that is a guess and takes the place of another address. Where the
-    /// record has a name, that stays: the name service is behind, and the next address is anybody's guess.
-    pub fn guessed_host(&self, node: RaftId) -> Option<String> {
-        let book = self.0.lock().expect("no panic while held");
-        let entry = book.get(&node).filter(|entry| entry.is_guessing && !entry.has_name())?;
-        entry.seen.map(|at| at.to_string())
     }
 }
 
 impl AddressBook for Addresses {
     fn bus_address(&self, node: RaftId) -> Option<String> {
-        let book = self.0.lock().expect("no panic while held");
-        let entry = book.get(&node)?;
-        let guess = entry.guess().filter(|_| entry.is_guessing);
-        Some(guess.unwrap_or_else(|| entry.known().clone()))
+        self.book().get(&node)?.current().cloned()
     }
 }
 
-/// `host:port`, with brackets around an IPv6 address.
-fn bus_address(address: &Address) -> String {
-    at_port(&address.host, &address.bus_port.to_string())
+/// `None` if the node does not know its host.
+fn bus_address(address: &Address) -> Option<String> {
+    address.check().is_ok().then(|| join(&address.host, address.bus_port))
 }
 
-fn at_port(host: &str, port: &str) -> String {
+/// `host:port`, with brackets around an IPv6 address.
+fn join(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
@@ -131,76 +162,48 @@ mod tests {
     use super::*;
     use crate::fixture;
 
-    #[test]
-    fn what_was_heard_counts_until_the_record_changes() {
-        let mut topology = Topology::of_plan(&fixture::plan(3));
-        let node = fixture::node(2);
-        let book = Addresses::default();
-        let found = || book.bus_address(node.raft_id());
-        assert_eq!(found(), None);
+    fn three_nodes() -> (Addresses, Topology, RaftId) {
+        let (book, topology) = (Addresses::default(), Topology::of_plan(&fixture::plan(3)));
         book.record(&topology);
-        assert_eq!(found().as_deref(), Some("127.0.0.1:17002"));
-
-        let mut moved = fixture::address(2);
-        moved.bus_port = 18000;
-        book.hear(node.raft_id(), &moved);
-        book.record(&topology);
-        assert_eq!(found().as_deref(), Some("127.0.0.1:18000"), "an old record says nothing new");
-
-        topology.apply(Change::RemoveNode { node: fixture::node(3) });
-        book.record(&topology);
-        let left = fixture::node(3).raft_id();
-        assert_eq!(book.bus_address(left).as_deref(), Some("127.0.0.1:17003"), "it may be needed");
-
-        moved.host = "::1".into();
-        topology.apply(Change::SetAddress { node, address: moved });
-        book.record(&topology);
-        assert_eq!(found().as_deref(), Some("[::1]:18000"));
+        (book, topology, fixture::node(2).raft_id())
     }
 
     #[test]
-    fn a_node_that_does_not_answer_is_looked_for_where_its_pings_come_from() {
-        let mut topology = Topology::of_plan(&fixture::plan(3));
-        let node = fixture::node(2);
-        let (book, id) = (Addresses::default(), node.raft_id());
-        let found = || book.bus_address(id).unwrap();
+    fn an_announcement_holds_until_the_topology_has_a_newer_address() {
+        let (book, mut topology, id) = three_nodes();
+        assert_eq!(book.bus_address(id).as_deref(), Some("127.0.0.1:17002"));
+        let mut address = Address { bus_port: 18000, ..fixture::address(2) };
+        book.set_announced(id, &address);
         book.record(&topology);
-        book.look_elsewhere(id);
-        assert_eq!(found(), "127.0.0.1:17002", "nobody knows where else");
-        book.see(id, "10.0.0.7".parse().unwrap());
-        assert_eq!((found().as_str(), book.guessed_host(id)), ("127.0.0.1:17002", None));
-        book.look_elsewhere(id);
-        book.hear(id, &fixture::address(2));
-        assert_eq!(found(), "10.0.0.7:17002", "that it says what it always said is no news");
-        assert_eq!(book.guessed_host(id).as_deref(), Some("10.0.0.7"));
-        book.look_elsewhere(id);
-        assert_eq!(found(), "127.0.0.1:17002", "it was not there either");
-        let address = Address { host: "10.0.0.7".into(), ..fixture::address(2) };
-        topology.apply(Change::SetAddress { node, address });
+        assert_eq!(book.bus_address(id).as_deref(), Some("127.0.0.1:18000"));
+
+        address.host = "::1".into();
+        topology.apply(Change::SetAddress { node: fixture::node(2), address });
         book.record(&topology);
-        assert_eq!((found().as_str(), book.guessed_host(id)), ("10.0.0.7:17002", None));
+        assert_eq!(book.bus_address(id).as_deref(), Some("[::1]:18000"));
     }
 
     #[test]
-    fn a_name_is_not_replaced_by_an_address() {
-        let mut topology = Topology::of_plan(&fixture::plan(3));
-        let node = fixture::node(2);
-        let (book, id) = (Addresses::default(), node.raft_id());
-        let address = Address { host: "pod-2.example".into(), ..fixture::address(2) };
-        topology.apply(Change::SetAddress { node, address });
+    fn a_failed_ping_does_not_change_the_address_even_of_a_removed_node() {
+        let (book, mut topology, id) = three_nodes();
+        book.set_observed(id, &["10.0.0.7".parse().unwrap()], 17002);
+        book.set_reachable(id, false);
+        topology.apply(Change::RemoveNode { node: fixture::node(2) });
         book.record(&topology);
-        book.see(id, "10.0.0.7".parse().unwrap());
-        book.look_elsewhere(id);
+        assert_eq!(book.bus_address(id).as_deref(), Some("127.0.0.1:17002"));
+        assert_eq!(book.candidates(id), ["10.0.0.7:17002"]);
+    }
+
+    #[test]
+    fn the_preferred_address_is_retested_while_a_fallback_is_in_use() {
+        let (book, _, id) = three_nodes();
+        book.add_relayed(id, "10.0.0.7:17002".into());
+        book.set_reachable(id, true);
+        assert!(book.candidates(id).is_empty());
+        book.switch_to(id, "10.0.0.7:17002".into());
         assert_eq!(book.bus_address(id).as_deref(), Some("10.0.0.7:17002"));
-        assert_eq!(book.guessed_host(id), None);
-    }
-
-    #[test]
-    fn strangers_are_not_listened_to() {
-        let book = Addresses::default();
-        book.record(&Topology::of_plan(&fixture::plan(3)));
-        let stranger = fixture::node(9).raft_id();
-        book.hear(stranger, &fixture::address(9));
-        assert_eq!(book.bus_address(stranger), None);
+        assert_eq!(book.candidates(id), ["127.0.0.1:17002"]);
+        book.switch_to(id, "127.0.0.1:17002".into());
+        assert!(book.candidates(id).is_empty());
     }
 }

@@ -20,7 +20,7 @@
 //! ([`machine`]). Every node may propose changes; they go to whoever leads that
 //! group ([`proposals`]). Beside it there is hearsay, which is faster and may be
 //! wrong: leaders announce themselves to everybody ([`leaders`]), and pings
-//! carry addresses ([`pings`], [`addresses`]). Hearsay only ever decides where a
+//! carry addresses ([`pings`], [`discovery`]). Hearsay only ever decides where a
 //! client or a message is sent next. Whether a node may *serve* is a matter of
 //! its own Raft group.
 //!
@@ -41,6 +41,7 @@ mod admin;
 mod balance;
 mod bus;
 mod chronicle;
+mod discovery;
 mod drain;
 mod facts;
 #[cfg(test)]
@@ -58,6 +59,7 @@ mod members;
 mod messages;
 mod migrations;
 mod options;
+mod own_address;
 mod pings;
 mod proposals;
 mod removal;
@@ -80,7 +82,7 @@ use quoris_consensus::{
 };
 use quoris_storage::{Disk, Meta, MetaError};
 use quoris_topology::{
-    Address, ClusterId, Epoch, JobId, LeaderHints, NodeId, Plan, PlanKey, ShardId, Topology,
+    ClusterId, Epoch, JobId, LeaderHints, NodeId, Plan, PlanKey, ShardId, Topology,
 };
 use quoris_world::journal::{Event, Journal};
 use quoris_world::{Clock, World};
@@ -100,6 +102,7 @@ pub use self::joining::JoinState;
 use self::machine::{TopologyMachine, Waiting};
 pub use self::migrations::Progress;
 pub use self::options::{ClusterOptions, LocalAddress};
+use self::own_address::OwnAddress;
 use self::removal::Removal;
 pub use self::reports::Comparison;
 use self::reports::Reports;
@@ -141,8 +144,7 @@ pub struct Cluster {
     claim: Cell<Option<ClusterId>>,
     /// Derived from [`Cluster::join_state`], because every batch of commands checks it.
     awaits_join: Cell<bool>,
-    /// Under which address the node last had itself recorded.
-    last_local: RefCell<Option<Address>>,
+    own_address: RefCell<OwnAddress>,
     hints: RefCell<LeaderHints>,
     health: RefCell<health::Peers>,
     /// As of which epoch those who vote in the topology are known to be the best.
@@ -156,6 +158,9 @@ pub struct Cluster {
     /// How far jobs are that move slots.
     progress: RefCell<BTreeMap<JobId, Progress>>,
     addresses: Addresses,
+    searches: RefCell<discovery::Searches>,
+    /// The peers that were unreachable when the current round of pings began.
+    unreachable: RefCell<Vec<RaftId>>,
     drained: drain::Drained,
     followed: followed::Followed,
     /// Who does not answer, as it is noted in the journal.
@@ -191,7 +196,7 @@ impl Cluster {
     ) -> Result<Rc<Self>, MetaError> {
         let meta = Arc::clone(&world.meta);
         let topology = formation.first_topology(&*meta)?;
-        let last_local = formation::last_local_address(&*meta)?;
+        let own_address = OwnAddress::load(&*meta, &options.address)?;
         let removal = Removal::known(formation::was_removed(&*meta)?);
         addresses.record(&topology);
         let versions = Versions::new(engine_version);
@@ -215,7 +220,7 @@ impl Cluster {
             removal,
             claim: Cell::new(claim),
             awaits_join: Cell::new(false),
-            last_local: RefCell::new(last_local),
+            own_address: RefCell::new(own_address),
             hints: RefCell::default(),
             health: RefCell::default(),
             weighed: Cell::default(),
@@ -225,6 +230,8 @@ impl Cluster {
             reports: RefCell::default(),
             progress: RefCell::default(),
             addresses,
+            searches: RefCell::default(),
+            unreachable: RefCell::default(),
             drained: drain::Drained::default(),
             followed: followed::Followed::default(),
             missing: RefCell::default(),
@@ -277,7 +284,7 @@ impl Cluster {
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
             self.tasks.spawn(drain::keep_drained(Rc::clone(self), group));
         }
-        self.tasks.spawn(pings::keep_address(Rc::clone(self)));
+        self.tasks.spawn(own_address::keep_recorded(Rc::clone(self)));
         self.tasks.spawn(pings::ping_all(Rc::clone(self)));
         Ok(())
     }
@@ -321,6 +328,10 @@ impl Cluster {
 
     /// Replaces what this node was told, after `CONFIG SET`.
     pub fn configure(&self, options: ClusterOptions) {
+        let tracked = self.own_address.borrow_mut().track_changes(&*self.meta, &options.address);
+        if let Err(error) = tracked {
+            tracing::warn!(%error, "failed to store the node's address");
+        }
         *self.options.borrow_mut() = Rc::new(options);
         self.refresh_join_state();
         self.judge_coverage();
@@ -419,14 +430,6 @@ impl Cluster {
     fn offset(&self) -> u64 {
         let applied = self.shard_group().and_then(|group| group.status().applied);
         applied.map_or(0, |position| position.index + 1)
-    }
-
-    /// Where this node is to be reached now.
-    fn address(&self) -> Address {
-        let topology = self.topology();
-        let recorded = topology.node(self.formation.me()).map(quoris_topology::Node::address);
-        let last = self.last_local.borrow();
-        self.options().address.resolved(last.as_ref(), recorded.as_ref())
     }
 
     /// Whether a record is older than the one that this node knows. The group tells its past again at

@@ -1,6 +1,10 @@
 //! What a node is told about its part in a cluster.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use quoris_topology::{Address, EndpointType};
+use serde::{Deserialize, Serialize};
 
 /// The directives of the cluster.
 #[derive(Clone, Debug)]
@@ -34,6 +38,18 @@ pub struct LocalAddress {
     pub bus_port: u16,
     /// `cluster-announce-tls-port` or the port of those who come by TLS; 0 for none.
     pub tls_port: u16,
+    /// The addresses in `bind`.
+    pub bind: Vec<IpAddr>,
+}
+
+/// A part of an address that a network may translate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum AddressPart {
+    Host,
+    Port,
+    BusPort,
+    TlsPort,
 }
 
 impl LocalAddress {
@@ -49,30 +65,43 @@ impl LocalAddress {
         }
     }
 
-    /// The address that the cluster is to record. `recorded` is what it has
-    /// recorded, and `last` what this node thought when that was done.
-    ///
-    /// The two may differ for good: behind a translation of addresses the
-    /// cluster was formed with those that work, and the node cannot see them.
-    /// So each part that has not changed here stays as it is recorded.
-    pub fn resolved(&self, last: Option<&Address>, recorded: Option<&Address>) -> Address {
+    /// The parts that differ from `baseline`.
+    pub(super) fn changes_since(&self, baseline: &Address) -> BTreeSet<AddressPart> {
+        let now = self.to_address();
+        let parts = [
+            (AddressPart::Host, now.host != baseline.host),
+            (AddressPart::Port, now.port != baseline.port),
+            (AddressPart::BusPort, now.bus_port != baseline.bus_port),
+            (AddressPart::TlsPort, now.tls_port != baseline.tls_port),
+        ];
+        parts.into_iter().filter_map(|(part, has_changed)| has_changed.then_some(part)).collect()
+    }
+
+    /// The address that the topology should have. `recorded` is what it has now, and `changed` are the
+    /// parts whose configuration has changed since then (`None` if that is unknown). All other parts
+    /// keep their recorded values, which may be translated.
+    pub(super) fn resolved(
+        &self,
+        changed: Option<&BTreeSet<AddressPart>>,
+        recorded: Option<&Address>,
+    ) -> Address {
         let mut address = self.to_address();
         let Some(recorded) = recorded else { return address };
-        if address.host.is_empty() || last.is_some_and(|last| last.host == address.host) {
+        let is_unchanged = |part| changed.is_some_and(|changed| !changed.contains(&part));
+        if address.host.is_empty() || is_unchanged(AddressPart::Host) {
             address.host.clone_from(&recorded.host);
         }
         if address.zone.is_none() {
             address.zone.clone_from(&recorded.zone);
         }
-        let Some(last) = last else { return address };
-        if last.port == address.port {
+        if is_unchanged(AddressPart::Port) {
             address.port = recorded.port;
         }
-        if last.bus_port == address.bus_port {
+        if is_unchanged(AddressPart::BusPort) {
             address.bus_port = recorded.bus_port;
         }
-        // Whoever described this node may not have known that it has one.
-        if last.tls_port == address.tls_port && recorded.tls_port != 0 {
+        // The tool that added this node may not have known that it has a TLS port.
+        if is_unchanged(AddressPart::TlsPort) && recorded.tls_port != 0 {
             address.tls_port = recorded.tls_port;
         }
         address
@@ -99,7 +128,8 @@ mod tests {
             ("first time", local("", 7000), None, ("192.0.2.1", 7000)),
         ];
         for (name, now, last, (host, port)) in table {
-            let resolved = now.resolved(last, Some(&recorded));
+            let changed = last.map(|last| now.changes_since(last));
+            let resolved = now.resolved(changed.as_ref(), Some(&recorded));
             assert_eq!((resolved.host.as_str(), resolved.port), (host, port), "{name}");
             assert_eq!(resolved.bus_port, port + 10_000, "{name}");
         }

@@ -6,16 +6,17 @@
 //! is at rest.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use quoris_consensus::{GroupHandle, RaftId};
-use quoris_topology::{Address, Change, JobId, Node, NodeId, ShardId, Term};
+use quoris_topology::{Address, JobId, NodeId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::formation::remember_local_address;
+use super::discovery::Discovery;
 use super::removal::Notice;
 use super::reports::Report;
 use super::{Cluster, Moment, Progress, versions};
@@ -26,6 +27,8 @@ use super::{Cluster, Moment, Progress, versions};
 struct News {
     /// Where it is now.
     address: Address,
+    #[serde(default)]
+    discovery: Discovery,
     /// The shard that it is of, or was before it was removed.
     #[serde(default)]
     shard: Option<ShardId>,
@@ -69,6 +72,10 @@ pub(super) async fn ping_all(cluster: Rc<Cluster>) {
     loop {
         rounds.tick().await;
         cluster.note_silence();
+        cluster.unreachable.replace(cluster.unreachable_peers());
+        for node in cluster.unlisted_members() {
+            cluster.tasks.spawn(ping_unlisted(Rc::clone(&cluster), node));
+        }
         for node in cluster.others() {
             let now = cluster.now();
             if cluster.health.borrow_mut().ping(node, now) {
@@ -80,100 +87,61 @@ pub(super) async fn ping_all(cluster: Rc<Cluster>) {
 
 /// Asks a node whether it is there, and waits for the answer.
 pub(super) async fn ping(cluster: Rc<Cluster>, node: NodeId) {
-    let news = cluster.news(None);
-    let cluster_id = cluster.cluster_id();
-    let answer = cluster.peers().exchange(cluster.raft_id(), node.raft_id(), &cluster_id, news);
-    let answer = timeout(cluster.timing().rpc_timeout(), answer).await;
+    let answer = cluster.exchange_news(node.raft_id()).await;
     let now = cluster.now();
+    cluster.on_ping_outcome(node.raft_id(), answer.is_ok());
     match answer {
-        Ok(Ok(bytes)) => {
-            let offset = cluster.learn(node, &bytes, true);
+        Ok(news) => {
+            let offset = cluster.learn(node, news, true);
             cluster.health.borrow_mut().pong(node, offset, now);
-            cluster.is_found(node).await;
         }
-        Ok(Err(error)) => {
+        Err(error) => {
             tracing::debug!("ping node {node}: {error}");
             cluster.falls_silent(node, now);
         }
-        Err(_) => cluster.falls_silent(node, now),
     }
 }
 
-/// Has the topology record where this node is, whenever it says otherwise.
-pub(super) async fn keep_address(cluster: Rc<Cluster>) {
-    let mut changes = cluster.changes();
-    loop {
-        changes.borrow_and_update();
-        let me = cluster.formation().me();
-        let address = cluster.address();
-        let is_wrong = || {
-            let topology = cluster.topology();
-            cluster.is_formed() && topology.node(me).is_some_and(|node| node.address() != address)
-        };
-        if is_wrong() {
-            let change = Change::SetAddress { node: me, address: address.clone() };
-            cluster.insist(&change, is_wrong).await;
-        }
-        if cluster.is_formed() && !is_wrong() {
-            cluster.is_recorded();
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
+/// Pings a group member that is not in the topology, only to keep track of its address.
+async fn ping_unlisted(cluster: Rc<Cluster>, node: RaftId) {
+    let is_answered = cluster.exchange_news(node).await.is_ok();
+    cluster.on_ping_outcome(node, is_answered);
 }
 
 impl Cluster {
+    /// Sends a ping. The reply is `None` if this release cannot parse it.
+    async fn exchange_news(self: &Rc<Self>, node: RaftId) -> io::Result<Option<News>> {
+        let (cluster_id, news) = (self.cluster_id(), self.news(None, self.discovery_for(node)));
+        let reply = self.peers().exchange(self.raft_id(), node, &cluster_id, news);
+        let reply = timeout(self.timing().rpc_timeout(), reply).await??;
+        let news: Option<News> = serde_json::from_slice(&reply).ok();
+        if let Some(news) = &news {
+            self.on_reply_addresses(node, &news.address, &news.discovery);
+        }
+        Ok(news)
+    }
+
     /// A peer has sent a ping; the answer is this node's own news.
     pub(super) fn asked(&self, from: RaftId, at: IpAddr, news: &[u8]) -> Bytes {
-        self.peers().retry_now(from);
+        let news: Option<News> = serde_json::from_slice(news).ok();
+        let discovery = news.as_ref().map_or_else(Discovery::default, |news| {
+            self.on_ping_addresses(from, at, &news.address, &news.discovery)
+        });
+        let shard = news.as_ref().and_then(|news| news.shard);
         if let Some(node) = self.node_id(from) {
             let offset = self.learn(node, news, false);
             self.health.borrow_mut().asked(node, offset, self.now());
-            self.addresses.see(from, at);
         }
-        if !self.topology().was_removed(from) {
-            return self.news(None);
-        }
-        let news: Option<News> = serde_json::from_slice(news).ok();
-        if let Some(News { address, .. }) = &news {
-            self.addresses.hear_of_removed(from, address, at);
-        }
-        self.news(Some(self.notice_for(from, news.and_then(|news| news.shard))))
+        let notice = self.topology().was_removed(from).then(|| self.notice_for(from, shard));
+        self.news(notice, discovery)
     }
 
     fn falls_silent(&self, node: NodeId, now: Moment) {
         self.health.borrow_mut().silence(node, now);
         self.forget_notice(node);
-        self.addresses.look_elsewhere(node.raft_id());
     }
 
-    /// A node has answered. If that was not where the record has it, the record is put right.
-    async fn is_found(&self, node: NodeId) {
-        let Some(host) = self.addresses.guessed_host(node.raft_id()) else { return };
-        let address = self.topology().node(node).map(Node::address);
-        let Some(address) = address.filter(|address| address.host != host) else { return };
-        let change = Change::SetAddress { node, address: Address { host, ..address } };
-        // If it fails, the next answer is another occasion.
-        if let Err(error) = self.propose(&change).await {
-            tracing::debug!("record where node {node} was found: {error}");
-        }
-    }
-
-    /// The topology says where this node is.
-    fn is_recorded(&self) {
-        let local = self.options().address.to_address();
-        let mut last = self.last_local.borrow_mut();
-        if last.as_ref() == Some(&local) {
-            return;
-        }
-        match remember_local_address(&*self.meta, &local) {
-            Ok(()) => *last = Some(local),
-            Err(error) => tracing::warn!("remember the address: {error}"),
-        }
-    }
-
-    fn news(&self, removed: Option<Notice>) -> Bytes {
+    pub(super) fn news(&self, removed: Option<Notice>, discovery: Discovery) -> Bytes {
         let shard = self.shard_group();
         let led = shard.filter(GroupHandle::is_leader);
         let leads = led.as_ref().map(|group| Term(group.term()));
@@ -184,6 +152,7 @@ impl Cluster {
         let users = self.topology().user_version();
         let news = News {
             address,
+            discovery,
             shard: Some(self.formation.shard().id),
             applied,
             leads,
@@ -202,10 +171,11 @@ impl Cluster {
     /// Takes in what a node says about itself, and in an answer about this one;
     /// returns how far it is. Nothing can be learnt from what this release does
     /// not understand.
-    fn learn(&self, node: NodeId, news: &[u8], is_answer: bool) -> u64 {
-        let Ok(news) = serde_json::from_slice(news) else { return 0 };
+    fn learn(&self, node: NodeId, news: Option<News>, is_answer: bool) -> u64 {
+        let Some(news) = news else { return 0 };
         let News {
-            address,
+            address: _,
+            discovery: _,
             shard: _,
             applied,
             leads,
@@ -225,9 +195,6 @@ impl Cluster {
             self.take_notice(node, removed);
         }
         self.learn_version(node, engine_version);
-        if address.check().is_ok() {
-            self.addresses.hear(node.raft_id(), &address);
-        }
         let shard = self.topology().node(node).map(|node| node.shard);
         if let (Some(shard), Some(term)) = (shard, leads) {
             self.note_leader(shard, node, term);

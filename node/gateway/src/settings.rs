@@ -54,6 +54,7 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
             port: or_actual(config.announced_port()),
             bus_port: announced_bus_port(config, ports),
             tls_port: config.announced_tls_port(),
+            bind: addresses_of(config).unwrap_or_default().iter().map(|(ip, _)| *ip).collect(),
         },
         preferred: match config.cluster_preferred_endpoint_type() {
             config::EndpointType::Ip => EndpointType::Ip,

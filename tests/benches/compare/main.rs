@@ -15,7 +15,8 @@
 //! connections), `replicated` (three nodes), `memory` (bytes per key and per element), `eviction`
 //! (at `maxmemory`), `snapshots` (what clients notice of one), `catch-up` (the same of a follower
 //! that returns), `moves` (slots that change their shard), `failover` (kill a leader twenty times),
-//! `features` (TLS, a user with limits, a Redis that follows), `sustained` (long values for a minute).
+//! `features` (TLS, a user with limits, a Redis that follows), `sustained` (long values for a minute),
+//! `scale` (form 45 nodes, then restart all of them at once).
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
 mod catch_up;
@@ -33,6 +34,7 @@ mod messages;
 mod moves;
 mod replicated;
 mod requests;
+mod scale;
 mod servers;
 mod single;
 mod snapshots;
@@ -67,7 +69,7 @@ fn main() -> Result<()> {
     }
     if parts.is_empty() {
         let all = "single collections messages idle replicated memory eviction snapshots catch-up \
-                   moves failover features sustained";
+                   moves failover features sustained scale";
         parts = all.split_whitespace().map(str::to_owned).collect();
     }
     println!("Machine: {}\nBeside: {}\n", servers::machine(), servers::peer()?);
@@ -85,6 +87,7 @@ fn main() -> Result<()> {
             "moves" => moves::run(effort)?,
             "failover" => failover::run(effort)?,
             "features" => features::run(effort)?,
+            "scale" => scale::run()?,
             "sustained" => single::sustained(effort)?,
             other => bail!("there is no part called {other}"),
         }

@@ -176,7 +176,7 @@ pub fn unpin_load() {
     let _ = Command::new("taskset").args(["-p", "-c", "0,1", &pid]).stdout(Stdio::null()).status();
 }
 
-fn cpu_of(pid: u32) -> Duration {
+pub fn cpu_of(pid: u32) -> Duration {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return Duration::ZERO };
     let nanos = threads.flatten().filter_map(|thread| {
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;

@@ -32,8 +32,9 @@ fn invite(inviter: &Node, id: &str, port: u16, place: &str) -> (TcpListener, Str
     listener.set_nonblocking(true).expect("a socket");
     let bus_port = listener.local_addr().expect("it is bound").port();
     let command = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port} {place}");
-    let reply = ask(inviter.address(), command.trim_end()).expect("a reply");
-    assert_eq!(reply.as_error(), None);
+    let reply = wait::until("the invitation is recorded", || {
+        ask(inviter.address(), command.trim_end()).ok().filter(|reply| reply.as_error().is_none())
+    });
     (listener, text(&reply))
 }
 

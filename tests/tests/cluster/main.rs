@@ -5,6 +5,7 @@
     reason = "it looks at real processes from outside, where there is no simulated time"
 )]
 
+mod addresses;
 mod backup;
 mod bus;
 mod crashes;

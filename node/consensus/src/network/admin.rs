@@ -83,7 +83,8 @@ impl Peers {
             cluster_id: cluster_id.to_owned(),
             from: me,
             news,
-            to: Some(target),
+            // Naming the target claims a standalone node at its address.
+            to: (!self.is_tentative()).then_some(target),
         };
         let reply = self.admin(target)?.ping(request).await;
         let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();

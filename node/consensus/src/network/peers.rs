@@ -67,6 +67,8 @@ struct Inner {
     tls: BusTls,
     credentials: Credentials,
     book: Arc<dyn AddressBook>,
+    /// See [`Peers::at`].
+    is_tentative: bool,
     dialer: Arc<dyn Dial>,
     timing: Timing,
     /// Seeds the jitter of backoffs.
@@ -91,6 +93,7 @@ impl Peers {
             tls,
             credentials: Credentials::new(secret),
             book,
+            is_tentative: false,
             timing,
             scope: Scope::new(seed),
             links: Mutex::default(),
@@ -99,26 +102,32 @@ impl Peers {
 
     /// The same peers over connections of their own, for another runtime.
     pub(crate) fn apart(&self) -> Self {
-        self.with_book(Arc::clone(&self.0.book))
+        self.with_book(Arc::clone(&self.0.book), false)
     }
 
     /// Sends all RPCs to `address` (`"host:port"`) over new connections, which close when the result
     /// is dropped. Used to test a candidate address without disturbing other traffic.
     #[must_use]
     pub fn at(&self, address: String) -> Self {
-        self.with_book(Arc::new(FixedAddress(address)))
+        self.with_book(Arc::new(FixedAddress(address)), true)
     }
 
-    fn with_book(&self, book: Arc<dyn AddressBook>) -> Self {
+    fn with_book(&self, book: Arc<dyn AddressBook>, is_tentative: bool) -> Self {
         Self(Arc::new(Inner {
             tls: self.0.tls.clone(),
             credentials: self.0.credentials.clone(),
             book,
+            is_tentative,
             dialer: Arc::clone(&self.0.dialer),
             timing: self.0.timing,
             scope: self.0.scope.clone(),
             links: Mutex::default(),
         }))
+    }
+
+    /// Whether the address is only a candidate, at which an unrelated node may be running.
+    pub(super) fn is_tentative(&self) -> bool {
+        self.0.is_tentative
     }
 
     /// What protects the connections.

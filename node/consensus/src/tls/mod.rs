@@ -14,8 +14,7 @@ mod wire;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -25,8 +24,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub(crate) use self::keys::BusKeys;
-use self::wire::Opened;
 pub(crate) use self::wire::Wire;
+use self::wire::{Opened, Revocation};
 use crate::bus::Secret;
 use crate::world::Offload;
 
@@ -54,8 +53,8 @@ struct Inner {
     /// A node without a secret has nobody to talk to.
     keys: Option<BusKeys>,
     encryption: RwLock<Encryption>,
-    /// Counts changes. A connection of an earlier time is given up by who called.
-    era: Arc<AtomicU64>,
+    /// The outgoing connections, which are closed when `encryption` changes.
+    outgoing: Mutex<Vec<Weak<Revocation>>>,
     offload: Offload,
     thread: OnceLock<Option<Thread>>,
     /// Whom the log has named as somebody with whom this node could not agree.
@@ -68,7 +67,7 @@ impl BusTls {
         Self(Arc::new(Inner {
             keys: secret.map(BusKeys::of),
             encryption: RwLock::new(encryption),
-            era: Arc::default(),
+            outgoing: Mutex::default(),
             offload,
             thread: OnceLock::new(),
             named: Mutex::default(),
@@ -80,7 +79,9 @@ impl BusTls {
         let mut current = self.0.encryption.write().expect("no panic while held");
         if *current != encryption {
             *current = encryption;
-            self.0.era.fetch_add(1, Ordering::Relaxed);
+            let outgoing =
+                std::mem::take(&mut *self.0.outgoing.lock().expect("no panic while held"));
+            outgoing.iter().filter_map(Weak::upgrade).for_each(|connection| connection.revoke());
         }
     }
 
@@ -96,7 +97,12 @@ impl BusTls {
     }
 
     async fn try_call<S: Stream>(&self, stream: S) -> io::Result<Wire<S>> {
-        let era = self.0.era.load(Ordering::Relaxed);
+        let revocation = Arc::new(Revocation::default());
+        {
+            let mut outgoing = self.0.outgoing.lock().expect("no panic while held");
+            outgoing.retain(|connection| connection.strong_count() > 0);
+            outgoing.push(Arc::downgrade(&revocation));
+        }
         let opened = Opened::new(stream, None);
         let keys = self.0.keys.as_ref().filter(|_| self.encryption() != Encryption::Off);
         let wire = match keys {
@@ -108,7 +114,7 @@ impl BusTls {
                 Wire::encrypted(self.aside(connector.connect(name, opened)).await?.into())
             }
         };
-        Ok(wire.since(era, &self.0.era))
+        Ok(wire.revocable(revocation))
     }
 
     /// Answers a caller in kind; nothing if it cannot prove itself. The accept loop sets the timeout.

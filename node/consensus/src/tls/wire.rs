@@ -3,18 +3,33 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
+use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use super::Stream;
 
-/// A stream of bytes that is given up by its reader when `era` has passed.
+/// Closes an outgoing connection from outside.
+#[derive(Default)]
+pub(super) struct Revocation {
+    is_revoked: AtomicBool,
+    reader: AtomicWaker,
+}
+
+impl Revocation {
+    pub(super) fn revoke(&self) {
+        self.is_revoked.store(true, Ordering::Relaxed);
+        self.reader.wake();
+    }
+}
+
+/// A stream of bytes whose reads fail once it is revoked.
 pub(crate) struct Wire<S> {
     kind: Kind<S>,
-    era: Option<(u64, Arc<AtomicU64>)>,
+    revocation: Option<Arc<Revocation>>,
 }
 
 enum Kind<S> {
@@ -24,20 +39,19 @@ enum Kind<S> {
 
 impl<S: Stream> Wire<S> {
     pub(super) fn plain(stream: Opened<S>) -> Self {
-        Self { kind: Kind::Plain(stream), era: None }
+        Self { kind: Kind::Plain(stream), revocation: None }
     }
 
     pub(super) fn encrypted(stream: TlsStream<Opened<S>>) -> Self {
-        Self { kind: Kind::Encrypted(Box::new(stream)), era: None }
+        Self { kind: Kind::Encrypted(Box::new(stream)), revocation: None }
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
         matches!(self.kind, Kind::Encrypted(_))
     }
 
-    /// Good for as long as `current` stays what it was.
-    pub(super) fn since(self, era: u64, current: &Arc<AtomicU64>) -> Self {
-        Self { era: Some((era, Arc::clone(current))), ..self }
+    pub(super) fn revocable(self, revocation: Arc<Revocation>) -> Self {
+        Self { revocation: Some(revocation), ..self }
     }
 }
 
@@ -57,9 +71,11 @@ impl<S: Stream> AsyncRead for Wire<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let is_over = |(era, now): &(u64, Arc<AtomicU64>)| now.load(Ordering::Relaxed) != *era;
-        if self.era.as_ref().is_some_and(is_over) {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        if let Some(revocation) = &self.revocation {
+            revocation.reader.register(cx.waker());
+            if revocation.is_revoked.load(Ordering::Relaxed) {
+                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+            }
         }
         on!(self, poll_read, cx, buf)
     }

@@ -1,0 +1,17 @@
+//! The backoff for requests that are repeated after a failure.
+
+use std::time::Duration;
+
+use quoris_backoff::Backoff;
+
+use crate::plan::random_bytes;
+
+const INITIAL_DELAY: Duration = Duration::from_millis(100);
+const MAX_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns a randomly seeded backoff.
+pub fn backoff() -> Backoff {
+    // Without entropy the delays still grow; they are only predictable.
+    let seed = random_bytes().map_or(0, u64::from_le_bytes);
+    Backoff::new(INITIAL_DELAY, MAX_DELAY, seed)
+}

@@ -1,0 +1,215 @@
+//! Finding peers that do not answer at their preferred address.
+//!
+//! Pings carry a [`Discovery`], from which each node collects candidate addresses for its peers:
+//! their bind addresses, the source addresses of their pings, and the addresses at which third nodes
+//! reach them. The last lets two nodes that moved at the same time find each other without a
+//! topology change. Candidates are tested over separate connections, and one is used only after the
+//! right node has answered there.
+//!
+//! Discovery only affects the local [address book](super::addresses). The address in the topology is
+//! maintained by the node itself ([`super::own_address`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::select_ok;
+use quoris_consensus::{AddressBook as _, Backoff, RaftId};
+use quoris_topology::{Address, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use super::Cluster;
+
+/// The part of a ping or its reply that concerns addresses.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Discovery {
+    /// In a ping: the sender's bind addresses, without wildcards.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    bind: Vec<IpAddr>,
+    /// In a ping: the intended recipient and the address that the sender uses for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dialed: Option<(RaftId, String)>,
+    /// In a ping: nodes that the sender cannot reach.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreachable: Vec<RaftId>,
+    /// In a reply: where the sender reaches those nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    relayed: Vec<(RaftId, String)>,
+}
+
+/// Rate limits for testing candidates, per node.
+pub(super) type Searches = BTreeMap<RaftId, Search>;
+
+pub(super) struct Search {
+    is_running: bool,
+    not_before: Instant,
+    backoff: Backoff,
+}
+
+impl Cluster {
+    /// Members of this node's Raft groups that are not in its copy of the topology. A group may still
+    /// need their votes.
+    pub(super) fn unlisted_members(&self) -> BTreeSet<RaftId> {
+        let mut members = BTreeSet::new();
+        for group in self.shard_group().into_iter().chain(self.topology_group()) {
+            let standing = group.watch();
+            let standing = standing.borrow();
+            members.extend(standing.voters.union(&standing.learners));
+        }
+        members.remove(&self.raft_id());
+        for node in self.topology().nodes() {
+            members.remove(&node.id.raft_id());
+        }
+        members
+    }
+
+    /// The peers that did not answer their latest ping.
+    pub(super) fn unreachable_peers(&self) -> Vec<RaftId> {
+        let others = self.others();
+        let peers = others.iter().map(NodeId::raft_id).chain(self.unlisted_members());
+        peers.filter(|node| self.addresses.is_reachable(*node) == Some(false)).collect()
+    }
+
+    /// The [`Discovery`] for a ping to `node`.
+    pub(super) fn discovery_for(&self, node: RaftId) -> Discovery {
+        let mut bind = self.options().address.bind.clone();
+        bind.retain(|ip| !ip.is_unspecified());
+        Discovery {
+            bind,
+            dialed: self.addresses.bus_address(node).map(|address| (node, address)),
+            unreachable: self.unreachable.borrow().clone(),
+            relayed: Vec::new(),
+        }
+    }
+
+    /// Handles the addresses in a ping from `source`, and returns the [`Discovery`] for the reply.
+    pub(super) fn on_ping_addresses(
+        &self,
+        from: RaftId,
+        source: IpAddr,
+        announced: &Address,
+        discovery: &Discovery,
+    ) -> Discovery {
+        let is_known = self.node_id(from).is_some()
+            || self.topology().was_removed(from)
+            || self.addresses.is_reachable(from).is_some();
+        if !is_known {
+            return Discovery::default();
+        }
+        self.addresses.set_announced(from, announced);
+        let mut hosts = discovery.bind.clone();
+        hosts.retain(|ip| source.is_loopback() || !ip.is_loopback());
+        hosts.push(source);
+        if self.addresses.set_observed(from, &hosts, announced.bus_port) {
+            self.reset_search_backoff(from);
+        }
+        self.peers().retry_now(from);
+
+        if let Some((node, address)) = &discovery.dialed
+            && *node == self.raft_id()
+        {
+            self.on_dialed(address.parse().ok().map(|address: SocketAddr| address.ip()));
+        }
+        let relay = |node: &RaftId| {
+            self.addresses.is_reachable(*node).filter(|is_reachable| *is_reachable)?;
+            Some((*node, self.addresses.bus_address(*node)?))
+        };
+        let relayed = discovery.unreachable.iter().filter_map(relay).collect();
+        Discovery { relayed, ..Discovery::default() }
+    }
+
+    /// Handles the addresses in the reply to a ping.
+    pub(super) fn on_reply_addresses(
+        self: &Rc<Self>,
+        from: RaftId,
+        announced: &Address,
+        discovery: &Discovery,
+    ) {
+        self.addresses.set_announced(from, announced);
+        for (node, address) in &discovery.relayed {
+            if self.addresses.add_relayed(*node, address.clone()) {
+                self.reset_search_backoff(*node);
+                self.search(*node);
+            }
+        }
+    }
+
+    /// Called after every ping to `node`.
+    pub(super) fn on_ping_outcome(self: &Rc<Self>, node: RaftId, is_answered: bool) {
+        self.addresses.set_reachable(node, is_answered);
+        self.addresses.drop_redundant_fallback(node);
+        self.search(node);
+    }
+
+    fn reset_search_backoff(&self, node: RaftId) {
+        if let Some(search) = self.searches.borrow_mut().get_mut(&node) {
+            search.backoff.reset();
+            search.not_before = Instant::now();
+        }
+    }
+
+    /// Starts testing the candidates of `node`, if it has any and the backoff allows it.
+    fn search(self: &Rc<Self>, node: RaftId) {
+        let (candidates, now) = (self.addresses.candidates(node), Instant::now());
+        let mut searches = self.searches.borrow_mut();
+        if searches.get(&node).is_some_and(|search| search.is_running) {
+            return;
+        }
+        if candidates.is_empty() {
+            searches.remove(&node);
+            return;
+        }
+        let search = searches.entry(node).or_insert_with(|| {
+            let interval = self.timing().ping_interval();
+            let backoff = self.backoff(interval, interval * 4);
+            Search { is_running: false, not_before: now, backoff }
+        });
+        if now < search.not_before {
+            return;
+        }
+        (search.is_running, search.not_before) = (true, now + search.backoff.next_delay());
+        let cluster = Rc::clone(self);
+        self.tasks.spawn(async move {
+            cluster.test_candidates(node, candidates).await;
+            if let Some(search) = cluster.searches.borrow_mut().get_mut(&node) {
+                search.is_running = false;
+            }
+        });
+    }
+
+    async fn test_candidates(&self, node: RaftId, candidates: Vec<String>) {
+        let timing = self.timing();
+        let test = |address| Box::pin(self.test_address(node, address, timing.handshake_timeout()));
+        let Ok((mut found, _)) = select_ok(candidates.into_iter().map(test)).await else { return };
+        // The node may have been restarting when its preferred address failed.
+        if let Some(preferred) = self.addresses.preferred(node).filter(|it| *it != found) {
+            match self.test_address(node, preferred, timing.rpc_timeout()).await {
+                Ok(preferred) => found = preferred,
+                Err(preferred) => tracing::warn!(
+                    node = format_args!("{node:016x}"),
+                    announced = preferred,
+                    fallback = found,
+                    "peer is unreachable at its announced bus address"
+                ),
+            }
+        }
+        self.addresses.switch_to(node, found);
+        self.peers().retry_now(node);
+    }
+
+    /// Returns `address`, as `Ok` if `node` answers there.
+    async fn test_address(
+        &self,
+        node: RaftId,
+        address: String,
+        limit: Duration,
+    ) -> Result<String, String> {
+        let peers = self.peers().at(address.clone());
+        let (cluster_id, news) = (self.cluster_id(), self.news(None, Discovery::default()));
+        let reply = timeout(limit, peers.exchange(self.raft_id(), node, &cluster_id, news)).await;
+        if matches!(reply, Ok(Ok(_))) { Ok(address) } else { Err(address) }
+    }
+}

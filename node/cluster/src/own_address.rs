@@ -1,0 +1,174 @@
+//! This node's address in the topology. Once a node has joined, no other node changes it.
+//!
+//! The recorded address may differ permanently from the configured one, for example behind NAT. So
+//! only the [parts](AddressPart) whose configuration has changed are announced. That a part has
+//! changed is persisted before it is announced: otherwise a node that crashed after the commit and
+//! restarted with its former configuration would mistake the recorded value for a translation.
+//!
+//! A node without `cluster-announce-ip` does not know its host. Each ping states the address it was
+//! sent to, and the node adopts that host when no peer reaches it at the recorded one any more. A
+//! recorded DNS name is never replaced by an IP address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use quoris_storage::{Meta, MetaError};
+use quoris_topology::{Address, Change, Node};
+use tokio::time::Instant;
+
+use super::options::{AddressPart, LocalAddress};
+use super::{Cluster, formation};
+
+/// Metadata key of [`OwnAddress::changed`].
+const CHANGED_KEY: &[u8] = b"cluster/address-changes";
+
+pub(super) struct OwnAddress {
+    /// The configured address at the time the topology was last known to be up to date.
+    baseline: Option<Address>,
+    /// The parts that have differed from `baseline` at any time since.
+    changed: BTreeSet<AddressPart>,
+    /// The host at which peers have found this node, until the topology has it.
+    discovered: Option<IpAddr>,
+    /// Since when pings have arrived only at hosts other than the announced one.
+    dialed_elsewhere_since: Option<Instant>,
+}
+
+impl OwnAddress {
+    pub(super) fn load(meta: &dyn Meta, local: &LocalAddress) -> Result<Self, MetaError> {
+        let baseline = formation::last_local_address(meta)?;
+        let changed = meta.get(CHANGED_KEY)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let changed = changed.unwrap_or_default();
+        let mut own = Self { baseline, changed, discovered: None, dialed_elsewhere_since: None };
+        own.track_changes(meta, local)?;
+        Ok(own)
+    }
+
+    /// Must be called before a new configuration takes effect.
+    pub(super) fn track_changes(
+        &mut self,
+        meta: &dyn Meta,
+        local: &LocalAddress,
+    ) -> Result<(), MetaError> {
+        let Some(baseline) = &self.baseline else { return Ok(()) };
+        let count = self.changed.len();
+        self.changed.extend(local.changes_since(baseline));
+        if self.changed.len() == count {
+            return Ok(());
+        }
+        meta.put_durable(CHANGED_KEY, &serde_json::to_vec(&self.changed).expect("a list of names"))
+    }
+
+    /// Makes `local` the baseline, now that the topology reflects it.
+    fn set_baseline(&mut self, meta: &dyn Meta, local: Address) -> Result<(), MetaError> {
+        self.discovered = None;
+        if self.baseline.as_ref() != Some(&local) {
+            formation::remember_local_address(meta, &local)?;
+            self.baseline = Some(local);
+        }
+        if !self.changed.is_empty() {
+            meta.delete(CHANGED_KEY)?;
+            self.changed.clear();
+        }
+        Ok(())
+    }
+}
+
+/// Keeps this node's address in the topology up to date.
+pub(super) async fn keep_recorded(cluster: Rc<Cluster>) {
+    let mut changes = cluster.changes();
+    // The address of the latest proposal that completed.
+    let mut proposed = None;
+    loop {
+        changes.borrow_and_update();
+        let address = cluster.address();
+        let is_current = || cluster.address() == address;
+        let is_recorded = || cluster.recorded_address().as_ref() == Some(&address);
+        if cluster.is_formed() && cluster.recorded_address().is_some() {
+            // After a change, a matching local copy proves nothing: the log may hold a proposal from
+            // before the restart that has not been applied here yet.
+            let must_propose = !cluster.own_address.borrow().changed.is_empty()
+                && proposed.as_ref() != Some(&address);
+            if must_propose || !is_recorded() {
+                let node = cluster.formation().me();
+                let change = Change::SetAddress { node, address: address.clone() };
+                cluster.insist(&change, || is_current() && (must_propose || !is_recorded())).await;
+                proposed = is_current().then(|| address.clone());
+            }
+            if is_current() && is_recorded() {
+                let local = cluster.options().address.to_address();
+                let stored = cluster.own_address.borrow_mut().set_baseline(&*cluster.meta, local);
+                if let Err(error) = stored {
+                    tracing::warn!(%error, "failed to store the node's address");
+                }
+            }
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+impl Cluster {
+    /// The address that this node announces.
+    pub(super) fn address(&self) -> Address {
+        let (own, options) = (self.own_address.borrow(), self.options());
+        let recorded = self.recorded_address();
+        let changed = own.baseline.is_some().then_some(&own.changed);
+        let mut address = options.address.resolved(changed, recorded.as_ref());
+        if let Some(host) = own.discovered.filter(|_| options.address.host.is_none()) {
+            address.host = host.to_string();
+        }
+        address
+    }
+
+    fn recorded_address(&self) -> Option<Address> {
+        self.topology().node(self.formation.me()).map(Node::address)
+    }
+
+    /// A peer has reached this node at the IP address `dialed`, or by name if `None`.
+    pub(super) fn on_dialed(&self, dialed: Option<IpAddr>) {
+        let local = &self.options().address;
+        let announced = self.address().host.parse::<IpAddr>().ok().filter(|_| local.host.is_none());
+        let mut own = self.own_address.borrow_mut();
+        let Some((dialed, announced)) = dialed.zip(announced).filter(|(a, b)| a != b) else {
+            own.dialed_elsewhere_since = None;
+            return;
+        };
+        // A peer on the same machine may use loopback, which would be useless to the others.
+        let is_local_only = announced.is_loopback() || local.bind.iter().all(IpAddr::is_loopback);
+        if dialed.is_loopback() && !is_local_only {
+            return;
+        }
+        let since = *own.dialed_elsewhere_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= self.timing().ping_interval() * 2 {
+            tracing::info!(old = %announced, new = %dialed, "peers reach this node at a new address");
+            (own.discovered, own.dialed_elsewhere_since) = (Some(dialed), None);
+            self.changes.send_replace(());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use quoris_storage::{DiskMeta, MemoryDisk};
+
+    use super::*;
+
+    #[test]
+    fn a_change_is_remembered_after_a_restart_with_the_former_configuration() {
+        let meta = DiskMeta::open(MemoryDisk::new().mount(), Path::new("meta")).unwrap();
+        let at = |port| LocalAddress { port, bus_port: 17000, ..LocalAddress::default() };
+        formation::remember_local_address(&meta, &at(7000).to_address()).unwrap();
+        OwnAddress::load(&meta, &at(7001)).unwrap();
+
+        let mut own = OwnAddress::load(&meta, &at(7000)).unwrap();
+        let recorded = at(7001).to_address();
+        assert_eq!(at(7000).resolved(Some(&own.changed), Some(&recorded)).port, 7000);
+
+        own.set_baseline(&meta, at(7000).to_address()).unwrap();
+        assert!(OwnAddress::load(&meta, &at(7000)).unwrap().changed.is_empty());
+    }
+}

@@ -1,0 +1,91 @@
+//! Forms a large cluster with default settings, then kills and restarts all its nodes at once.
+//!
+//! `NODES` sets the size (default 45, a multiple of three). `TLS_CLUSTER=no` runs without bus TLS.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use quoris_tests::node::Node;
+use quoris_tests::tool::cli;
+use quoris_tests::wire::{ask, text};
+
+use crate::servers::cpu_of;
+
+/// Enough keys to reach every shard.
+const KEYS_PER_NODE: usize = 10;
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Prints the durations, and fails if the cluster does not serve or has lost a key.
+pub fn run() -> Result<()> {
+    let count: usize = std::env::var("NODES").map_or(Ok(45), |count| count.parse())?;
+    let tls = std::env::var("TLS_CLUSTER").ok();
+    let arguments: Vec<_> = tls.iter().flat_map(|tls| ["--tls-cluster", tls]).collect();
+    let mut nodes: Vec<_> = (0..count).map(|_| Node::start(&arguments)).collect();
+    println!("### {count} nodes in shards of three\n\n| step | result |\n|---|---|");
+
+    let addresses: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();
+    let mut create = vec!["create", "--yes", "--replicas", "2"];
+    create.extend(addresses.iter().map(String::as_str));
+    let started = Instant::now();
+    let created = cli(&create);
+    ensure!(created.code == Some(0), "create failed: {}", created.stderr);
+    println!("| `create` | {:.1?} |", started.elapsed());
+    on_every_key(&nodes, "SET {} before", "OK")?;
+    println!("| every shard has accepted a write | {:.1?} |", started.elapsed());
+    println!("| CPU of all nodes when idle | {:.2} cores |", idle_cores(&nodes));
+
+    nodes.iter_mut().for_each(Node::kill);
+    let started = Instant::now();
+    thread::scope(|scope| {
+        for node in &mut nodes {
+            scope.spawn(|| node.restart());
+        }
+    });
+    on_every_key(&nodes, "GET {}", "before")?;
+    on_every_key(&nodes, "SET {} after", "OK")?;
+    println!("| every shard serves after a restart of all nodes | {:.1?} |", started.elapsed());
+    retry("`check`", || {
+        let checked = cli(&["check", &addresses[0]]);
+        ensure!(checked.code == Some(0), "{}{}", checked.stdout, checked.stderr);
+        Ok(())
+    })?;
+    println!("| `check` passes after the restart | {:.1?} |\n", started.elapsed());
+    Ok(())
+}
+
+/// Runs `template` for each key, following one redirection, until the reply is `expected`.
+fn on_every_key(nodes: &[Node], template: &str, expected: &str) -> Result<()> {
+    for (number, node) in nodes.iter().cycle().take(nodes.len() * KEYS_PER_NODE).enumerate() {
+        let command = template.replace("{}", &format!("key:{number}"));
+        retry(&command, || {
+            let mut reply = text(&ask(node.address(), &command)?);
+            if let Some((_, target)) =
+                reply.strip_prefix("MOVED ").and_then(|it| it.split_once(' '))
+            {
+                reply = text(&ask(target.parse()?, &command)?);
+            }
+            ensure!(reply == expected, "unexpected reply {reply:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn retry(what: &str, attempt: impl Fn() -> Result<()>) -> Result<()> {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    loop {
+        let result = attempt();
+        if result.is_ok() || Instant::now() >= deadline {
+            return result.with_context(|| format!("{what} keeps failing"));
+        }
+        thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn idle_cores(nodes: &[Node]) -> f64 {
+    let cpu = || nodes.iter().filter_map(Node::pid).map(cpu_of).sum::<Duration>();
+    let (before, started) = (cpu(), Instant::now());
+    thread::sleep(Duration::from_secs(5));
+    cpu().saturating_sub(before).div_duration_f64(started.elapsed())
+}
