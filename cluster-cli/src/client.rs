@@ -18,8 +18,6 @@ use crate::{
     wire::{Connection, is_transient, refusal},
 };
 
-const PAUSE: Duration = Duration::from_millis(200);
-
 /// An election, or a change of the topology's leader, is over by then.
 const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -80,6 +78,7 @@ impl Client {
     pub async fn call(&mut self, command: &[&str]) -> Outcome<Reply> {
         let deadline = Instant::now() + PATIENCE;
         let mut silent = 0;
+        let mut backoff = crate::retry::backoff();
         loop {
             let failure = match self.ask(command).await {
                 Ok(Reply::Error(text)) => {
@@ -105,7 +104,7 @@ impl Client {
             if Instant::now() >= deadline {
                 return Err(failure);
             }
-            sleep(PAUSE).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 

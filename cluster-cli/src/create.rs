@@ -33,7 +33,6 @@ use crate::{
     wire::{Connection, Read},
 };
 
-const POLL_EVERY: Duration = Duration::from_millis(200);
 /// A node first finishes the writes that are under way.
 const TAKES_A_PLAN_WITHIN: Duration = Duration::from_secs(15);
 
@@ -124,6 +123,7 @@ async fn carry_out(
     let deadline = Instant::now() + timeout;
     progress.step(format!("sending the plan to {}", counted(nodes.len() as u64, "node")));
     let mut waiting: Vec<&Endpoint> = nodes.iter().collect();
+    let mut backoff = crate::retry::backoff();
     loop {
         let attempts = waiting.iter().map(|node| hand_over(node, password, plan));
         let results = join_all(attempts).await;
@@ -143,7 +143,7 @@ async fn carry_out(
             )));
         }
         waiting = failed.iter().map(|(node, _)| *node).collect();
-        sleep(POLL_EVERY).await;
+        sleep(backoff.next_delay()).await;
     }
     wait_until_healthy(nodes, password, deadline, progress).await
 }
@@ -174,6 +174,7 @@ async fn wait_until_healthy(
     deadline: Instant,
     progress: &mut Progress,
 ) -> Outcome {
+    let mut backoff = crate::retry::backoff();
     loop {
         let missing = match survey::take(&nodes[0], password).await {
             Ok(survey) if survey.answers.len() < nodes.len() => {
@@ -185,7 +186,7 @@ async fn wait_until_healthy(
             },
             // They start anew as members, and are away for a moment.
             Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {
-                sleep(POLL_EVERY).await;
+                sleep(backoff.next_delay()).await;
                 continue;
             }
             Err(failure) => failure.to_string(),
@@ -198,6 +199,6 @@ async fn wait_until_healthy(
             )));
         }
         progress.step(format!("waiting for the nodes: {missing}"));
-        sleep(POLL_EVERY).await;
+        sleep(backoff.next_delay()).await;
     }
 }

@@ -38,6 +38,7 @@ mod recruit;
 mod repair;
 mod reshard;
 mod restore;
+mod retry;
 mod selection;
 mod slot_map;
 mod status;

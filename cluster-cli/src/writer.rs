@@ -22,7 +22,6 @@ pub const PATIENCE: Duration = Duration::from_mins(2);
 
 /// How long a shard may be without a leader.
 const LEADERLESS_MAX: Duration = Duration::from_mins(1);
-const PAUSE: Duration = Duration::from_millis(200);
 
 /// Errors after which another try may succeed, by their codes.
 const TRANSIENT: [&str; 7] =
@@ -92,6 +91,7 @@ impl Writer {
         let deadline = Instant::now() + LEADERLESS_MAX;
         let mut replies: Vec<Reply> = requests.iter().map(|_| Reply::Null).collect();
         let mut requests: Vec<Placed<Request>> = requests.into_iter().enumerate().collect();
+        let mut backoff = None;
         while !requests.is_empty() {
             let mut shares: BTreeMap<Endpoint, Vec<Placed<Request>>> = BTreeMap::new();
             for (place, request) in requests {
@@ -114,7 +114,7 @@ impl Writer {
                 if Instant::now() >= deadline {
                     return Err(Failure::unfinished(format!("{reason}; run it again")));
                 }
-                sleep(PAUSE).await;
+                sleep(backoff.get_or_insert_with(crate::retry::backoff).next_delay()).await;
                 self.look_again().await;
             }
         }

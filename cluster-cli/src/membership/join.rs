@@ -59,6 +59,7 @@ pub async fn invite(client: &mut Client, node: &Recruit, home: Home<'_>) -> Outc
         command.extend(["ZONE", &node.zone]);
     }
     let deadline = Instant::now() + INVITED_WITHIN;
+    let mut backoff = crate::retry::backoff();
     loop {
         match introduce(client, node, &command).await {
             Ok(()) => return Ok(()),
@@ -69,7 +70,7 @@ pub async fn invite(client: &mut Client, node: &Recruit, home: Home<'_>) -> Outc
                     node.address
                 )));
             }
-            Err(_) => sleep(POLL_EVERY).await,
+            Err(_) => sleep(backoff.next_delay()).await,
         }
     }
 }

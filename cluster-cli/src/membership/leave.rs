@@ -37,6 +37,7 @@ pub async fn forget(
 
 async fn ask_to_forget(client: &mut Client, node: &Member, timeout: Duration) -> Outcome {
     let deadline = Instant::now() + timeout;
+    let mut backoff = crate::retry::backoff();
     loop {
         let Err(failure) = client.call(&["CLUSTER", "FORGET", &node.id]).await else {
             return Ok(());
@@ -52,7 +53,7 @@ async fn ask_to_forget(client: &mut Client, node: &Member, timeout: Duration) ->
         if Instant::now() >= deadline {
             return Err(failure);
         }
-        sleep(POLL_EVERY).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

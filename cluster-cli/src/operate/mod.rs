@@ -40,7 +40,6 @@ const STEP_WITHIN: Duration = Duration::from_mins(1);
 const COPY_WITHIN: Duration = Duration::from_hours(1);
 /// How long to go on with `--once` when a step fails.
 const PATIENCE: Duration = Duration::from_mins(2);
-const RETRY_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs the command.
 pub async fn run(args: &Operate) -> Outcome {
@@ -100,6 +99,7 @@ impl Operator<'_> {
 
     async fn run_once(&mut self) -> Outcome {
         let mut deadline = Instant::now() + PATIENCE;
+        let mut backoff = crate::retry::backoff();
         loop {
             match self.turn().await {
                 Ok(None) => deadline = Instant::now() + PATIENCE,
@@ -109,7 +109,7 @@ impl Operator<'_> {
                 }
                 Ok(Some(idle)) => return Err(Failure::unfinished(idle.text)),
                 Err(failure) if Instant::now() >= deadline => return Err(failure),
-                Err(_) => sleep(RETRY_EVERY).await,
+                Err(_) => sleep(backoff.next_delay()).await,
             }
         }
     }
@@ -202,6 +202,7 @@ async fn begin_anew(node: &Endpoint, password: Option<&str>) -> Outcome {
     let mut connection = Connection::open(node, password).await?;
     connection.call_patiently(&["CLUSTER", "RESET"], STEP_WITHIN).await?;
     let deadline = Instant::now() + STEP_WITHIN;
+    let mut backoff = crate::retry::backoff();
     while !matches!(
         hold(&Endpoint::seed(node.address().clone()), password).await,
         Ok(Holder::Empty(_))
@@ -209,7 +210,7 @@ async fn begin_anew(node: &Endpoint, password: Option<&str>) -> Outcome {
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!("{node} does not come back; see its log")));
         }
-        sleep(RETRY_EVERY).await;
+        sleep(backoff.next_delay()).await;
     }
     Ok(())
 }
