@@ -152,7 +152,7 @@ async fn look(nodes: &[Endpoint], password: Option<&str>) -> Outcome<(Vec<Seat>,
     for (node, holder) in nodes.iter().zip(holders) {
         seats.push(Seat { address: node.address().clone(), holder: holder? });
     }
-    if let ([seat], [node]) = (&mut seats[..], &nodes[..])
+    if let ([seat], [node]) = (&mut seats[..], nodes)
         && matches!(seat.holder, Holder::Empty(_))
         && !recruit::ask(node, password).await?.awaits_join()
     {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The directives of the cluster.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent directives")]
 pub struct ClusterOptions {
     /// `cluster-enabled`: answer `CLUSTER …`.
     pub is_enabled: bool,
