@@ -102,6 +102,10 @@ getters! {
     dir -> &Path = text("dir") => Path::new;
     /// The file in `dir` that a new node takes in.
     dbfilename -> &str = text("dbfilename");
+    appendonly -> bool = flag("appendonly");
+    appendfilename -> &str = text("appendfilename");
+    appenddirname -> &str = text("appenddirname");
+    aof_load_truncated -> bool = flag("aof-load-truncated");
     appendfsync -> AppendFsync = number("appendfsync") => AppendFsync::from_index;
     aof_segment_size -> u64 = number("aof-segment-size") => |n| n as u64;
     snapshot_log_bytes -> u64 = number("snapshot-log-bytes") => |n| n as u64;

@@ -136,6 +136,8 @@ pub struct Effects {
     pub garbage: Vec<Garbage>,
     /// The same for replicas of another kind, if there are any.
     pub told: Told,
+    /// The command at which a [replay](crate::REPLAY) has stopped, and its error.
+    pub replay_error: Option<String>,
     pub(crate) notes: Notes,
     /// The keys that the command that ran last has read, if it is a script.
     pub(crate) script_reads: Vec<Vec<u8>>,

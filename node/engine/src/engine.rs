@@ -236,14 +236,17 @@ impl Engine {
         if let Some(feed) = &mut self.feed {
             feed.enter(self.term, stamp.seed);
         }
-        let effects = Effects { told: Told::to(self.feed.as_ref()), ..Effects::default() };
+        let effects = Effects {
+            told: Told::to(self.feed.as_ref(), stamp.engine_version),
+            ..Effects::default()
+        };
         self.resume(Suspended { rng: Rng::new(stamp.seed), effects, interests })
     }
 
     /// Goes on with the entry that was suspended last.
     pub fn resume(&mut self, suspended: Suspended) -> Applying<'_> {
         let Suspended { rng, effects, interests } = suspended;
-        Applying { engine: self, rng, effects, interests }
+        Applying { now_ms: self.last_stamp.now_ms, engine: self, rng, effects, interests }
     }
 
     /// How many elements there are at a key, as of the last stamp, and which group of commands can
@@ -324,6 +327,8 @@ pub struct Suspended {
 /// An entry that is being applied.
 pub struct Applying<'e> {
     engine: &'e mut Engine,
+    /// See [`WriteCx::now_ms`].
+    now_ms: u64,
     rng: Rng,
     effects: Effects,
     interests: Interests,
@@ -355,7 +360,8 @@ impl Applying<'_> {
     fn cx(&mut self, db: u16) -> WriteCx<'_> {
         WriteCx {
             db,
-            now_ms: self.engine.last_stamp.now_ms,
+            now_ms: self.now_ms,
+            stamp_ms: self.engine.last_stamp.now_ms,
             version: self.engine.last_stamp.engine_version,
             keyspace: &mut self.engine.keyspace,
             settings: &mut self.engine.settings,
@@ -366,6 +372,16 @@ impl Applying<'_> {
             interests: self.interests,
             in_script: false,
         }
+    }
+
+    /// Makes the rest of the entry a [replay](crate::REPLAY).
+    pub(crate) fn begin_replay(&mut self) {
+        self.now_ms = 0;
+    }
+
+    /// Records why a replay has stopped.
+    pub(crate) fn fail_replay(&mut self, reason: alloc::string::String) {
+        self.effects.replay_error = Some(reason);
     }
 
     /// What runs until [`Applying::end_together`] happens at once for replicas of another kind.

@@ -71,7 +71,7 @@ pub use error::{CommandError, Result};
 pub use eviction::{EvictionOrder, EvictionPolicy, Victims};
 pub use expiry::{Expired, ExpiryPlace};
 pub use keyspace::{Garbage, Key, KeyHasher};
-pub use payload::UnknownCommand;
+pub use payload::{REPLAY, UnknownCommand};
 pub use propagation::{Feed, Standing, Told};
 pub use rdb::RdbError;
 pub use rng::Rng;

@@ -11,7 +11,16 @@ use quoris_resp::{Limits, Parsed, Protocol, RequestParser, Span, Writer};
 use crate::ahead::{AHEAD, Upcoming};
 use crate::command::{Args, Command, Prepared};
 use crate::engine::{Applying, Engine};
+use crate::error::CommandError;
 use crate::spec::{Begin, Spec};
+
+/// Marks the rest of a payload as writes that a Redis master has already executed, taken from its
+/// replication stream or its AOF.
+///
+/// The master decides when a key or field expires, and propagates a deletion. A write that extends a
+/// deadline can arrive long after that deadline, so nothing expires during a replay. The replay stops at
+/// the first command that fails: see [`Effects::replay_error`](crate::Effects::replay_error).
+pub const REPLAY: &[u8] = b"quoris.replay";
 
 impl Applying<'_> {
     /// Runs every command of a payload, as a follower does, and returns how many have failed; replies
@@ -29,6 +38,7 @@ impl Applying<'_> {
     pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, UnknownCommand> {
         let mut reader = Reader::new(payload);
         let (mut dropped, mut failed) = (Vec::new(), 0);
+        let (mut is_replay, mut is_open) = (false, false);
         while reader.find(self.engine())? {
             reader.prefetch(self.engine());
             for found in &reader.found {
@@ -36,16 +46,42 @@ impl Applying<'_> {
                 let mut reply = Writer::new(&mut dropped, Protocol::Resp2);
                 // A command that fails here failed on the leader in the same way.
                 let result = self.run(found.db, found.command, reader.args(found), &mut reply);
-                failed += usize::from(result.is_err());
+                if let Err(error) = result {
+                    failed += 1;
+                    if is_replay {
+                        self.fail_replay(describe(&reader.args(found), &error));
+                        if is_open {
+                            self.end_together();
+                        }
+                        return Ok(failed);
+                    }
+                }
             }
             match reader.bracket {
-                Some(Bracket::Multi) => self.begin_together(),
-                Some(Bracket::Exec) => self.end_together(),
+                Some(Bracket::Multi) => {
+                    is_open = true;
+                    self.begin_together();
+                }
+                Some(Bracket::Exec) => {
+                    is_open = false;
+                    self.end_together();
+                }
+                Some(Bracket::Replay) => {
+                    is_replay = true;
+                    self.begin_replay();
+                }
                 None => {}
             }
         }
         Ok(failed)
     }
+}
+
+/// Names a failed command by its first two words, which are normally its name and its key.
+#[cold]
+fn describe(args: &Args<'_>, error: &CommandError) -> String {
+    let word = |at| String::from_utf8_lossy(args.try_get(at).unwrap_or_default());
+    alloc::format!("{:.64} {:.64} failed: {}", word(0), word(1), error.as_str())
 }
 
 /// An entry holds a command that this release does not know.
@@ -66,9 +102,10 @@ struct Reader<'p> {
     bracket: Option<Bracket>,
 }
 
-/// Where a transaction begins or ends.
+/// Where a transaction begins or ends, or a replay begins.
 #[derive(Clone, Copy)]
 enum Bracket {
+    Replay,
     Multi,
     Exec,
 }
@@ -112,7 +149,8 @@ impl<'p> Reader<'p> {
                 let number = quoris_resp::parse_i64(&args[1]).expect("a leader selects by number");
                 self.db = number as u16;
             } else if let Some(bracket) = bracket(&args[0]) {
-                self.bracket = engine.feed().map(|_| bracket);
+                let matters = engine.feed().is_some() || matches!(bracket, Bracket::Replay);
+                self.bracket = matters.then_some(bracket);
             } else {
                 let command = engine.resolve(&args).ok_or_else(|| {
                     UnknownCommand(String::from_utf8_lossy(&args[0]).into_owned())
@@ -158,6 +196,7 @@ fn bracket(name: &[u8]) -> Option<Bracket> {
     match name.len() {
         5 if name.eq_ignore_ascii_case(b"multi") => Some(Bracket::Multi),
         4 if name.eq_ignore_ascii_case(b"exec") => Some(Bracket::Exec),
+        13 if name == REPLAY => Some(Bracket::Replay),
         _ => None,
     }
 }

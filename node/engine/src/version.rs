@@ -20,7 +20,7 @@
 use crate::error::CommandError;
 
 /// The newest revision that this release knows.
-pub const VERSION: u32 = 6;
+pub const VERSION: u32 = 7;
 
 /// Replicas compare their states from here on.
 pub const VERIFY: u32 = 2;
@@ -36,6 +36,12 @@ pub const CORNERS: u32 = 5;
 pub const REDIS_8_8: u32 = 4;
 /// Servers of another kind are told what entries do, by all replicas alike.
 pub const FEED: u32 = 5;
+
+/// The stream for Redis replicas has `SELECT` inside `MULTI`, and plain pops for `LMPOP` and `ZMPOP`.
+/// The stream's offset is replicated state, so its bytes must not change for older entries.
+pub const PLAIN_FEED: u32 = 7;
+/// Entries can replay the writes of a Redis master or AOF: see [`crate::REPLAY`].
+pub const REDIS_REPLAY: u32 = 7;
 
 /// Commands follow Redis 8.8 and Valkey 9.1 in corners where they did not before, and some are new.
 pub const FAITHFUL: u32 = 6;

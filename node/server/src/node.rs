@@ -25,7 +25,7 @@ use quoris_gateway::settings::{
 };
 use quoris_gateway::{Doors, Gateway, Parts, Ports, Tls};
 use quoris_shard::{
-    Loading, NotTakenIn, PendingSettings, Reclaim, Shard, ShardArrivals, ShardMachine,
+    Loading, NotTakenIn, PendingSettings, Reclaim, RedisFiles, Shard, ShardArrivals, ShardMachine,
     bytes_on_disk, empty_engine, take_in,
 };
 use quoris_storage::{Disk, LogOptions, read_file};
@@ -222,10 +222,18 @@ fn told_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>, Start
     secret.map(Some).ok_or_else(|| refused("not a line of visible ASCII characters".to_owned()))
 }
 
-/// The node's, and where in it a file would be to take in.
-fn directory(gateway: &Gateway) -> (PathBuf, PathBuf) {
+/// The data directory, and the files of Redis that a new node looks for in it.
+fn directory(gateway: &Gateway) -> (PathBuf, RedisFiles) {
     let config = gateway.config.borrow();
-    (config.dir().to_owned(), config.dir().join(config.dbfilename()))
+    let files = RedisFiles {
+        dir: config.dir().to_owned(),
+        rdb_name: config.dbfilename().to_owned(),
+        aof_dir_name: config.appenddirname().to_owned(),
+        aof_name: config.appendfilename().to_owned(),
+        appendonly: config.given("appendonly").map(|_| config.appendonly()),
+        load_truncated: config.aof_load_truncated(),
+    };
+    (files.dir.clone(), files)
 }
 
 async fn start_shard(

@@ -58,7 +58,7 @@ use tokio::time::Instant;
 
 pub use self::budget::{Budget, Chore, Spent};
 pub use self::copying::Copied;
-pub use self::dump::{Intake, NotTakenIn, take_in};
+pub use self::dump::{Intake, NotTakenIn, RedisFiles, take_in};
 pub use self::eviction::Eviction;
 pub use self::expiry::Expiry;
 pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
@@ -111,8 +111,8 @@ pub struct Shard {
     migrating: Migrating,
     is_copying: Cell<bool>,
     time: ShardTime,
-    /// What entries are stamped with instead, while an [`Intake`] holds the time.
-    held_ms: Cell<Option<u64>>,
+    /// Why the last entry that an [`Intake`] proposed has failed.
+    replay_error: Cell<Option<String>>,
     rng: RefCell<Rng>,
     clock: Rc<dyn Clock>,
     journal: Rc<dyn Journal>,
@@ -192,7 +192,7 @@ impl Shard {
             is_copying: Cell::new(false),
             migrating: Migrating::default(),
             time: ShardTime::default(),
-            held_ms: Cell::default(),
+            replay_error: Cell::default(),
             rng: RefCell::new(Rng::new(entropy.next_u64())),
             clock,
             journal,
@@ -343,7 +343,6 @@ impl Shard {
     /// The same with a time that [`Shard::now_ms`] has returned a moment ago.
     pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
         self.time.stamped(now_ms);
-        let now_ms = self.held_ms.get().unwrap_or(now_ms);
         let seed = self.rng.borrow_mut().next_u64();
         let engine_version = self.engine_version();
         let stamp = quoris_consensus::Stamp { now_ms, seed, engine_version };

@@ -15,7 +15,7 @@ use quoris_storage::{Disk, OpenMode};
 use tokio::time::{Instant, sleep};
 
 use crate::Shard;
-use crate::dump::bytes_to_take_in;
+use crate::dump::RedisFiles;
 
 /// Clients wait while so many bytes are read: that takes about as long as to connect again.
 const SHORT_BYTES: u64 = 16 << 20;
@@ -170,11 +170,11 @@ pub(crate) fn snapshot_is_read(shard: &Shard) {
 }
 
 /// How many bytes there are to read: the newest snapshot and the log, or what a new node takes in from
-/// `dump`. What cannot be looked at counts as nothing; whoever reads it will say why.
-pub fn bytes_on_disk(disk: &dyn Disk, dir: &Path, dump: &Path) -> u64 {
+/// `redis`. What cannot be looked at counts as nothing; whoever reads it will say why.
+pub fn bytes_on_disk(disk: &dyn Disk, dir: &Path, redis: &RedisFiles) -> u64 {
     let log: u64 = sizes(disk, &dir.join("aof"), ".aof").iter().sum();
     let own = log + sizes(disk, &dir.join("snapshots"), ".rdb").last().copied().unwrap_or(0);
-    if own > 0 { own } else { bytes_to_take_in(disk, dump) }
+    if own > 0 { own } else { redis.bytes(disk) }
 }
 
 /// The sizes of the files whose names end so.

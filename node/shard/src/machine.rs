@@ -77,7 +77,7 @@ impl Machine for ShardMachine {
             return;
         }
         let mut outcome = Ok(0);
-        let effects = expiry::apply(&shard, entry.tag, || {
+        let mut effects = expiry::apply(&shard, entry.tag, || {
             let mut engine = shard.engine.borrow_mut();
             let mut applying = engine.begin(stamp, shard.interests.get());
             outcome = applying.run_payload(entry.payload);
@@ -90,6 +90,9 @@ impl Machine for ShardMachine {
                 return;
             }
         };
+        if failed > 0 {
+            shard.replay_error.set(effects.replay_error.take());
+        }
         shard.frontend().applied(effects, entry.tag, stamp);
         settings::applied(&shard, entry.tag);
         functions::applied(&shard, entry.tag);

@@ -54,6 +54,11 @@ impl PendingSettings {
         self.open.borrow().is_empty()
     }
 
+    /// The payload that applies them to `settings`, if they differ.
+    pub(crate) fn payload_for(&self, settings: &Settings) -> Option<Bytes> {
+        payload(&self.open.borrow(), settings)
+    }
+
     fn drop_all(&self) {
         self.open.borrow_mut().clear();
         self.settled.notify_one();

@@ -64,15 +64,10 @@ const DIRECTIVES: &[Directive] = &[
     choice("sanitize-dump-payload", &["no", "yes", "clients"], "no", "Check payloads deeply.")
         .ignored("payloads are always checked"),
     // The append-only file.
-    flag("appendonly", true, "Keep a log of writes.").ignored(AOF),
-    text("appendfilename", "appendonly.aof", "Name of the log.").at_start().ignored(AOF),
-    text("appenddirname", "appendonlydir", "Directory of the log.").at_start().ignored(AOF),
     flag("no-appendfsync-on-rewrite", false, "Spare the disk during rewrites.").ignored(AOF),
     integer("auto-aof-rewrite-percentage", I32, 100, "Growth that starts a rewrite.").ignored(AOF),
     memory("auto-aof-rewrite-min-size", I64, 64 << 20, "Size that starts a rewrite.").ignored(AOF),
     flag("aof-rewrite-incremental-fsync", true, "Sync a rewrite while it runs.").ignored(AOF),
-    flag("aof-load-truncated", true, "Load a log with a torn tail.")
-        .ignored("a torn tail is always cut off"),
     integer("aof-load-corrupt-tail-max-size", I64, 0, "Bytes that may be damaged at its end.")
         .ignored("what was damaged before the end is never passed over"),
     flag("aof-use-rdb-preamble", true, "Begin the log with a dump.").ignored(AOF),

@@ -27,6 +27,20 @@ const DIRECTIVES: &[Directive] = &[
     )
     .checked(checks::file_name)
     .protected(),
+    flag(
+        "appendonly",
+        true,
+        "Which Redis data a new node loads: the AOF (`yes`) or the RDB file (`no`). If not set, the AOF if there is one, otherwise the RDB file. The node's own log is always on.",
+    ),
+    text("appendfilename", "appendonly.aof", "Name of the Redis AOF that a new node loads. Never written.")
+        .at_start(),
+    text("appenddirname", "appendonlydir", "Directory in `dir` that holds a multi-part Redis AOF. Never written.")
+        .at_start(),
+    flag(
+        "aof-load-truncated",
+        true,
+        "Load a Redis AOF whose last write or transaction is incomplete, without that write. With `no` the node refuses to start.",
+    ),
     choice(
         "appendfsync",
         AppendFsync::WORDS,

@@ -62,7 +62,7 @@ impl Options {
                 }
                 let text = args.try_get(at).ok_or(NO_TIME)?;
                 at += 1;
-                Expiry::At(deadline(text, unit, cx.now_ms(), grammar.command)?)
+                Expiry::At(deadline(text, unit, cx.stamp_ms(), grammar.command)?)
             } else if is(word, grammar.parts) {
                 if named.is_some() {
                     return Err(grammar.repeated.clone());

@@ -221,7 +221,7 @@ pub fn expire<T: Parts>(
 ) -> Result {
     let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
     cx.get::<T>(&key)?;
-    let at_ms = deadline(args.get(2), unit, now_ms, name)?;
+    let at_ms = deadline(args.get(2), unit, cx.stamp_ms(), name)?;
     let (condition, named) = conditional::<T>(&args)?;
     let is_plain = named == (5 + usize::from(condition.is_some())..args.len());
     if !is_plain && !cx.knows(REDIS_8_8) {

@@ -19,7 +19,7 @@ mod hyperloglogs;
 mod keys;
 mod lists;
 pub(crate) mod options;
-mod popping;
+pub(crate) mod popping;
 mod scanning;
 mod scripts;
 mod sets;

@@ -24,6 +24,7 @@ pub struct WriteCx<'e> {
     pub(crate) table: &'e CommandTable,
     pub(crate) db: u16,
     pub(crate) now_ms: u64,
+    pub(crate) stamp_ms: u64,
     pub(crate) version: u32,
     pub(crate) rng: &'e mut Rng,
     pub(crate) effects: &'e mut Effects,
@@ -38,9 +39,21 @@ impl WriteCx<'_> {
         self.db
     }
 
-    /// The entry's time, in milliseconds since the Unix epoch.
+    /// The time that deadlines are compared with, in milliseconds since the Unix epoch. It equals
+    /// [`WriteCx::stamp_ms`], except in a [replay](crate::REPLAY), where it is 0 and nothing expires.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    /// The entry's time, in milliseconds since the Unix epoch: the base of relative TTLs, and the time
+    /// that streams record.
+    pub fn stamp_ms(&self) -> u64 {
+        self.stamp_ms
+    }
+
+    /// Whether the command is part of a [replay](crate::REPLAY).
+    pub(crate) fn is_replay(&self) -> bool {
+        self.now_ms != self.stamp_ms
     }
 
     /// Whether all replicas know a revision of the engine's behaviour: see [`crate::VERSION`].
@@ -88,6 +101,7 @@ impl WriteCx<'_> {
             table: self.table,
             db,
             now_ms: self.now_ms,
+            stamp_ms: self.stamp_ms,
             version: self.version,
             rng: self.rng,
             effects: self.effects,
@@ -404,13 +418,13 @@ impl WriteCx<'_> {
     /// The time of the entry, and what is recorded of uses.
     #[inline]
     pub(crate) fn clock(&self) -> Clock {
-        Clock { now_ms: self.now_ms, track_frequency: self.settings.track_frequency }
+        Clock { now_ms: self.stamp_ms, track_frequency: self.settings.track_frequency }
     }
 
     #[inline]
     fn store(&mut self, key: &Key<'_>, content: Content<'_>, expiry: Expiry) {
         let clock = self.clock();
-        match self.keyspace.upsert(self.db, key, content, expiry, clock) {
+        match self.keyspace.upsert(self.db, key, content, expiry, self.now_ms, clock) {
             Before::Live => {}
             Before::Missing => self.notify(EventClass::New, "new", key),
             Before::Expired => {

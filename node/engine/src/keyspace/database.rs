@@ -186,6 +186,7 @@ impl Database {
         key: &Key<'_>,
         content: Content<'_>,
         expiry: Expiry,
+        now_ms: u64,
         clock: Clock,
         hasher: &KeyHasher,
     ) -> (Before, Option<Entry>) {
@@ -200,7 +201,7 @@ impl Database {
             return (Before::Missing, None);
         };
         let (old_bytes, old_expiry) = (entry.allocated(), entry.expire_at_ms());
-        let expired = old_expiry.is_some_and(|at| at <= clock.now_ms);
+        let expired = old_expiry.is_some_and(|at| at <= now_ms);
         let replaced = match &mut self.watch {
             None => entry.overwrite(content),
             Some(watch) => watch.overwrite(key, entry, content, self.mark),

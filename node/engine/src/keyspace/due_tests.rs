@@ -32,7 +32,7 @@ impl Pair {
         let clock = Clock { now_ms: self.now_ms, track_frequency: false };
         let content = Content::String(StringRef::Integer(1));
         let expiry = at_ms.map_or(Expiry::Clear, Expiry::At);
-        self.database.upsert(&key, content, expiry, clock, &self.hasher);
+        self.database.upsert(&key, content, expiry, clock.now_ms, clock, &self.hasher);
         self.model.insert(name.to_string(), at_ms);
     }
 

@@ -153,10 +153,11 @@ impl Keyspace {
         key: &Key<'_>,
         content: Content<'_>,
         expiry: Expiry,
+        now_ms: u64,
         clock: access::Clock,
     ) -> Before {
         let (database, hasher) = (&mut self.databases[db as usize], &self.hasher);
-        let (before, replaced) = database.upsert(key, content, expiry, clock, hasher);
+        let (before, replaced) = database.upsert(key, content, expiry, now_ms, clock, hasher);
         if let Some(replaced) = replaced {
             self.discard(replaced);
         }

@@ -2,12 +2,14 @@
 
 use alloc::vec::Vec;
 
-use quoris_resp::{format_double, parse_i64};
+use quoris_resp::{Reply, format_double, parse_i64};
 
 use crate::command::Args;
 use crate::commands::options::{bound, is};
+use crate::commands::popping::Wanted;
 use crate::context::{Expiring, WriteCx};
 use crate::types::{Hash, Set};
+use crate::version::PLAIN_FEED;
 
 /// Words of one command: servers have a limit, which is far above.
 const WORDS_MAX: usize = 1000;
@@ -19,10 +21,27 @@ pub(super) fn popped_from_one(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     cx.tell(&[name, &key]);
 }
 
-/// `BLMPOP`, `BZMPOP`: the same without waiting.
-pub(super) fn popped_from_first(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
-    let words: Vec<&[u8]> = core::iter::once(&args.get(0)[1..]).chain(args.from(2)).collect();
-    cx.tell(&words);
+/// `LMPOP`, `ZMPOP` and their blocking forms: a plain pop of as many elements as were taken.
+pub(super) fn popped_from_first(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
+    let blocks = usize::from(args.get(0)[0].eq_ignore_ascii_case(&b'b'));
+    if !cx.knows(PLAIN_FEED) {
+        if blocks == 0 {
+            return cx.effects.told.repeat(cx.db, args);
+        }
+        let words: Vec<&[u8]> = core::iter::once(&args.get(0)[1..]).chain(args.from(2)).collect();
+        return cx.tell(&words);
+    }
+    let Ok(wanted) = Wanted::parse(args, 1 + blocks, |_| Ok(())) else { return };
+    let pop: &[u8] = match args.get(wanted.keys.end) {
+        end if is(end, "left") => b"LPOP",
+        end if is(end, "right") => b"RPOP",
+        end if is(end, "min") => b"ZPOPMIN",
+        _ => b"ZPOPMAX",
+    };
+    // The reply is the key and an array of the elements, in RESP2 and RESP3 alike.
+    let Ok(Some((Reply::Array(parts), _))) = Reply::parse(reply) else { return };
+    let [Reply::Bulk(key), Reply::Array(popped)] = &parts[..] else { return };
+    cx.tell(&[pop, key, itoa::Buffer::new().format(popped.len()).as_bytes()]);
 }
 
 /// `BLMOVE`, `BRPOPLPUSH`: the same without waiting.

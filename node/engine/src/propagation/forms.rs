@@ -57,9 +57,9 @@ fn of_data(name: &str, args: &Args<'_>) -> Form {
         "incr" | "incrby" | "decr" | "decrby" | "append" | "setbit" | "setnx" | "setrange"
         | "bitfield" | "msetnx" | "pfadd" | "hset" | "hdel" | "hincrby" | "hmset" | "hsetnx"
         | "lpush" | "rpush" | "lpop" | "rpop" | "lpushx" | "rpushx" | "linsert" | "lrem"
-        | "lset" | "ltrim" | "lmove" | "lmpop" | "rpoplpush" | "sadd" | "srem" | "smove"
-        | "zadd" | "zrem" | "zincrby" | "zpopmax" | "zpopmin" | "zmpop" | "zremrangebylex"
-        | "zremrangebyrank" | "geoadd" => Form::AsAsked,
+        | "lset" | "ltrim" | "lmove" | "rpoplpush" | "sadd" | "srem" | "smove" | "zadd"
+        | "zrem" | "zincrby" | "zpopmax" | "zpopmin" | "zremrangebylex" | "zremrangebyrank"
+        | "geoadd" => Form::AsAsked,
         "rename" | "renamenx" => Form::Rewritten(places::renamed),
         "move" => Form::Rewritten(places::moved),
         "copy" => Form::Rewritten(places::copied),
@@ -69,7 +69,7 @@ fn of_data(name: &str, args: &Args<'_>) -> Form {
             Form::Rewritten(values::deadline)
         }
         "blpop" | "brpop" | "bzpopmax" | "bzpopmin" => Form::Rewritten(elements::popped_from_one),
-        "blmpop" | "bzmpop" => Form::Rewritten(elements::popped_from_first),
+        "lmpop" | "zmpop" | "blmpop" | "bzmpop" => Form::Rewritten(elements::popped_from_first),
         "blmove" | "brpoplpush" => Form::Rewritten(elements::moved),
         "lmovem" | "blmovem" => Form::Rewritten(elements::moved_many),
         "spop" => Form::Rewritten(elements::drawn),

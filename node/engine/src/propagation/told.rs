@@ -7,6 +7,7 @@ use quoris_resp::encode_command;
 
 use super::Feed;
 use crate::command::Args;
+use crate::version::PLAIN_FEED;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
@@ -20,6 +21,8 @@ pub struct Told {
     turn: Option<Turn>,
     bytes: Vec<u8>,
     selected: Option<u16>,
+    /// The order of revisions before [`PLAIN_FEED`].
+    selects_before_multi: bool,
     /// What may not stand in a transaction, because not every server knows it.
     late: Vec<(u16, Vec<u8>)>,
     /// How many transactions are open, one in the other.
@@ -37,9 +40,10 @@ enum Turn {
 
 impl Told {
     /// Nothing yet, to readers of a feed.
-    pub(crate) fn to(feed: Option<&Feed>) -> Told {
+    pub(crate) fn to(feed: Option<&Feed>, version: u32) -> Told {
         let selected = feed.and_then(|feed| feed.db);
-        Told { is_on: feed.is_some(), selected, ..Told::default() }
+        let selects_before_multi = version < PLAIN_FEED;
+        Told { is_on: feed.is_some(), selected, selects_before_multi, ..Told::default() }
     }
 
     /// Whether anybody is told.
@@ -88,7 +92,9 @@ impl Told {
     }
 
     fn begin_command(&mut self, db: u16) {
-        self.select(db);
+        if self.selects_before_multi {
+            self.select(db);
+        }
         if self.open > 0 {
             let (_, commands) = self.multi.get_or_insert_with(|| {
                 let begun = (self.bytes.len(), 0);
@@ -97,6 +103,7 @@ impl Told {
             });
             *commands += 1;
         }
+        self.select(db);
     }
 
     /// Says what has nothing to do with a database.
@@ -204,6 +211,21 @@ mod tests {
         say(&mut told, 3, "DEL a");
         assert_eq!(said(&mut told), "*2 SELECT 0 *2 DEL a *2 DEL b *2 SELECT 3 *2 DEL a");
         assert_eq!(told.selected, Some(3));
+    }
+
+    #[test]
+    fn select_follows_multi_since_revision_7() {
+        for (version, expected) in [
+            (PLAIN_FEED - 1, "*2 SELECT 2 *1 MULTI *2 DEL a *2 DEL b *1 EXEC"),
+            (PLAIN_FEED, "*1 MULTI *2 SELECT 2 *2 DEL a *2 DEL b *1 EXEC"),
+        ] {
+            let mut told = Told::to(None, version);
+            told.open();
+            say(&mut told, 2, "DEL a");
+            say(&mut told, 2, "DEL b");
+            told.close();
+            assert_eq!(said(&mut told), expected);
+        }
     }
 
     #[test]

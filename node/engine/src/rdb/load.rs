@@ -108,9 +108,9 @@ fn string_of<'a>(text: &'a Text<'_>) -> (StringRef<'a>, bool) {
 /// Redis writes them in order.
 pub(super) const DISORDERED_MAX: usize = 4096;
 
-/// Refuses an empty collection: it could not have been stored.
+/// Refuses an empty collection. Call it after the whole value was read, so that a file can continue.
 pub(super) fn filled<T>(collection: T, len: usize) -> Result<T, RdbError> {
-    if len == 0 { Err(RdbError::Corrupt("collection without elements")) } else { Ok(collection) }
+    if len == 0 { Err(RdbError::Empty) } else { Ok(collection) }
 }
 
 /// Refuses an element that was there already.

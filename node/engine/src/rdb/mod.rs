@@ -149,6 +149,8 @@ pub enum RdbError {
     Truncated,
     /// They contradict the format; what was being read.
     Corrupt(&'static str),
+    /// A collection without elements, which some Redis releases have saved. The input is past its end.
+    Empty,
     /// A type of value that this version does not know.
     UnknownType(u8),
     /// Something that servers write and this one has not; what it is.
@@ -166,6 +168,7 @@ impl fmt::Display for RdbError {
         match self {
             Self::Truncated => f.write_str("the data ends too early"),
             Self::Corrupt(what) => write!(f, "malformed {what}"),
+            Self::Empty => f.write_str("malformed collection without elements"),
             Self::UnknownType(kind) => write!(f, "unknown type of value {kind}"),
             Self::Unsupported(what) => write!(f, "{what}, which is not supported"),
             Self::Module(name) => write!(f, "a value of the module {name}, which is not supported"),

@@ -218,7 +218,7 @@ fn what_is_damaged_is_told_from_what_is_cut_off() {
         (0, b"\xc3\x02\x05\x01ab", RdbError::Corrupt("compression")),
         (0, b"\xc4", RdbError::Corrupt("string")),
         (0, b"\x90", RdbError::Corrupt("length")),
-        (1, b"\x00", RdbError::Corrupt("collection without elements")),
+        (1, b"\x00", RdbError::Empty),
         (2, b"\x02\x01a\x01a", RdbError::Corrupt("collection with a repeated element")),
         (2, b"\x80\0\0\0\x02\x01a\x01a", RdbError::Corrupt("collection with a repeated element")),
         (2, b"\x81\0\0\0\0\0\0\0\x01\x01a", RdbError::Corrupt("set of integers")),

@@ -18,10 +18,12 @@
 //! nothing: what changes early is written early.
 
 mod read;
+mod skipped;
 mod unpack;
 mod write;
 
 pub use read::Loader;
+pub use skipped::Skipped;
 pub use unpack::Unpacker;
 pub(crate) use write::{Writing, save_entry};
 

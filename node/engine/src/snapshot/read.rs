@@ -4,7 +4,7 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{FEED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS};
+use super::{FEED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS, Skipped};
 use crate::engine::{Engine, Seeds, Stamp};
 use crate::keyspace::access::Clock;
 use crate::keyspace::{KeyHasher, Keyspace, Rebuild};
@@ -32,6 +32,7 @@ pub struct Loader {
     stage: Stage,
     state: State,
     keys: Option<Keys>,
+    skipped: Skipped,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +77,7 @@ impl Default for Loader {
             stage: Stage::Header,
             state: State::default(),
             keys: None,
+            skipped: Skipped::default(),
         }
     }
 }
@@ -164,6 +166,11 @@ impl Loader {
         })
     }
 
+    /// What was left out so far.
+    pub fn skipped(&self) -> &Skipped {
+        &self.skipped
+    }
+
     /// Where the record begins that is read next, or that could not be read.
     pub fn position(&self) -> u64 {
         self.position
@@ -214,14 +221,21 @@ impl Loader {
 
     fn read_record(&mut self, input: &mut Input<'_>) -> Result<(), RdbError> {
         match Record::read(self.format, input)? {
-            Record::Auxiliary { name, value } => self.state.read(&name, value)?,
+            Record::Auxiliary { name, value } => {
+                self.skipped.auxiliary(&name);
+                self.state.read(&name, value)?;
+            }
             Record::Function(source) => self.state.libraries.push(source.into_owned()),
-            Record::ModuleData(name) => return Err(RdbError::Module(name)),
+            Record::ModuleData(name) => self.skipped.module_data(name),
             Record::Sizes { .. } | Record::SlotSizes { .. } => {}
             Record::Database(number) => self.keys()?.select(number),
             Record::Entry { head, kind, key } => {
                 // It may turn out not to be complete yet, and is then read again.
-                self.keys()?.read_entry(&head, kind, &key, input)?;
+                match self.keys()?.read_entry(&head, kind, &key, input) {
+                    // Only another server's file may have one.
+                    Err(RdbError::Empty) if self.seeds.is_some() => self.skipped.empty_key(),
+                    outcome => outcome?,
+                }
             }
             Record::End if self.has_checksum && self.format.has_checksum() => {
                 self.stage = Stage::Checksum;
@@ -280,7 +294,7 @@ impl State {
     /// Reads one auxiliary field; names that are not ours mean nothing here.
     fn read(&mut self, name: &[u8], value: Cow<'_, [u8]>) -> Result<(), RdbError> {
         const BAD: RdbError = RdbError::Corrupt("auxiliary field");
-        let name = core::str::from_utf8(name).map_err(|_| BAD)?;
+        let Ok(name) = core::str::from_utf8(name) else { return Ok(()) };
         let number = || {
             let digits = core::str::from_utf8(&value).ok();
             digits.and_then(|digits| digits.parse::<u64>().ok()).ok_or(BAD)

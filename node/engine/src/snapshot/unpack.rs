@@ -4,15 +4,14 @@ use alloc::vec::Vec;
 
 use quoris_resp::encode_command;
 
-use super::SLOTS;
+use super::{SLOTS, Skipped};
 use crate::keyspace::{KeyHasher, Rebuild};
-use crate::rdb::{Format, Input, RdbError, Record, load_value, seal};
+use crate::rdb::{Format, Input, RdbError, Record, crc64, load_value, seal};
 use crate::slot::Slot;
 use crate::slots::{SlotSet, SlotState, SlotStates};
 
 /// Turns an RDB file of any server, in pieces, into requests: `SELECT` where the database changes,
-/// `RESTORE` for each key, `FUNCTION LOAD` for each library. Made twice, they do no harm. The
-/// checksum at the end of the file is not compared.
+/// `RESTORE` for each key, `FUNCTION LOAD` for each library. Made twice, they do no harm.
 #[derive(Debug)]
 pub struct Unpacker {
     /// What could not be read yet because its end has not arrived.
@@ -24,7 +23,13 @@ pub struct Unpacker {
     /// Slots that had not arrived as a whole when the file was written: another shard's has them.
     staged: SlotSet,
     position: u64,
+    /// CRC-64 of the bytes before `position`.
+    checksum: u64,
+    /// The last record was read, and the checksum is next.
+    has_ended: bool,
     is_complete: bool,
+    skipped: Skipped,
+    stream_db: u16,
 }
 
 impl Default for Unpacker {
@@ -32,7 +37,19 @@ impl Default for Unpacker {
         // The values are only looked at, so it does not matter how their members are hashed.
         let rebuild = Rebuild::new(&KeyHasher::new([0; 16]));
         let (rest, retry_at, position, staged) = (Vec::new(), 0, 0, SlotSet::default());
-        Unpacker { rest, retry_at, format: None, rebuild, staged, position, is_complete: false }
+        Unpacker {
+            rest,
+            retry_at,
+            format: None,
+            rebuild,
+            staged,
+            position,
+            checksum: 0,
+            has_ended: false,
+            is_complete: false,
+            skipped: Skipped::default(),
+            stream_db: 0,
+        }
     }
 }
 
@@ -63,6 +80,17 @@ impl Unpacker {
         self.position
     }
 
+    /// What was left out so far.
+    pub fn skipped(&self) -> &Skipped {
+        &self.skipped
+    }
+
+    /// The database that is selected where the replication stream continues after the file. A replica
+    /// relays its master's stream unchanged, so it cannot insert a `SELECT` for its own replicas.
+    pub fn stream_db(&self) -> u16 {
+        self.stream_db
+    }
+
     fn unpack(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
         let rest = core::mem::take(&mut self.rest);
         let (mut read, mut count) = (0, 0);
@@ -75,6 +103,7 @@ impl Unpacker {
             }
             let end = rest.len() - input.len();
             self.position += (end - read) as u64;
+            self.checksum = crc64(self.checksum, &rest[read..end]);
             read = end;
         }
         if !self.is_complete {
@@ -90,6 +119,14 @@ impl Unpacker {
             self.format = Some(Format::read(input)?);
             return Ok(false);
         };
+        if self.has_ended {
+            // Zero means that the writer had `rdbchecksum no`.
+            if ![0, self.checksum].contains(&u64::from_le_bytes(input.array()?)) {
+                return Err(RdbError::Checksum);
+            }
+            self.is_complete = true;
+            return Ok(false);
+        }
         match Record::read(format, input)? {
             Record::Database(number) => {
                 let number = itoa::Buffer::new().format(number).as_bytes().to_vec();
@@ -101,8 +138,14 @@ impl Unpacker {
             }
             Record::Entry { head, kind, key } => {
                 let (before, mut after) = (input.clone(), input.clone());
-                load_value(kind, &mut after, &self.rebuild)?;
-                if self.staged.contains(Slot::of_key(&key)) {
+                let is_empty = match load_value(kind, &mut after, &self.rebuild) {
+                    Err(RdbError::Empty) => true,
+                    loaded => loaded.map(|_| false)?,
+                };
+                if is_empty {
+                    self.skipped.empty_key();
+                }
+                if is_empty || self.staged.contains(Slot::of_key(&key)) {
                     *input = after;
                     return Ok(false);
                 }
@@ -118,9 +161,12 @@ impl Unpacker {
                 encode_command(requests, words.into_iter());
                 *input = after;
             }
-            Record::ModuleData(name) => return Err(RdbError::Module(name)),
+            Record::ModuleData(name) => {
+                self.skipped.module_data(name);
+                return Ok(false);
+            }
             Record::End => {
-                self.is_complete = true;
+                (self.has_ended, self.is_complete) = (true, !format.has_checksum());
                 return Ok(false);
             }
             Record::Auxiliary { name, value } if *name == *SLOTS.as_bytes() => {
@@ -129,7 +175,15 @@ impl Unpacker {
                 self.staged = states.all_in(SlotState::Staged);
                 return Ok(false);
             }
-            Record::Auxiliary { .. } | Record::Sizes { .. } | Record::SlotSizes { .. } => {
+            Record::Auxiliary { name, value } => {
+                self.skipped.auxiliary(&name);
+                if *name == *b"repl-stream-db" {
+                    let db = quoris_resp::parse_i64(&value).and_then(|db| db.try_into().ok());
+                    self.stream_db = db.unwrap_or(0);
+                }
+                return Ok(false);
+            }
+            Record::Sizes { .. } | Record::SlotSizes { .. } => {
                 return Ok(false);
             }
         }

@@ -1,8 +1,7 @@
 //! What a master of Redis sends to its replica, as entries of the shard's log.
 //!
-//! Whether a key has expired is for the master to say: a write that prolongs it may still be on its way.
-//! So the time in the stamps stands still for as long as there is an [`Intake`]. Reads go by the clock and
-//! do not see such a key, as on a replica of Redis.
+//! Each entry is a [replay](quoris_engine::REPLAY), so only the master's deletions remove a key or a field.
+//! Reads use the clock and do not see an expired key, as on a Redis replica.
 
 use std::rc::Rc;
 
@@ -32,7 +31,6 @@ pub struct Intake {
 impl Intake {
     /// Empties the shard, which this node leads.
     pub fn begin(shard: &Rc<Shard>) -> Intake {
-        shard.held_ms.set(Some(shard.now_ms()));
         shard.put_and(CLEAR, drop);
         Intake {
             shard: Rc::clone(shard),
@@ -57,12 +55,15 @@ impl Intake {
     /// # Errors
     /// As [`Intake::take`].
     pub async fn end_file(&mut self, offset: u64) -> Result<(), String> {
+        let Some(file) = &mut self.file else { return Ok(()) };
         let mut requests = Vec::new();
-        if let Some(file) = &mut self.file {
-            file.finish(&mut requests).map_err(|error| super::at_byte(file.position(), error))?;
+        file.finish(&mut requests).map_err(|error| super::at_byte(file.position(), error))?;
+        if let Some(skipped) = file.skipped().summary() {
+            tracing::warn!(skipped, "skipped parts of the master's RDB file");
         }
+        let db = file.stream_db();
         self.write(&requests).await?;
-        (self.file, self.cutter) = (None, Cutter::at(offset));
+        (self.file, self.cutter) = (None, Cutter::at(offset, db));
         Ok(())
     }
 
@@ -90,7 +91,7 @@ impl Intake {
         }
         match self.shard.put(payload.into()).await {
             Fate::Done => Ok(()),
-            Fate::Refused => Err("one of its writes is not possible here".to_owned()),
+            Fate::Refused => Err(self.shard.replay_error.take().unwrap_or_default()),
             Fate::Unknown => Err("this node does not lead its shard any more".to_owned()),
         }
     }
@@ -101,6 +102,5 @@ impl Drop for Intake {
         if self.file.is_some() {
             self.shard.put_and(CLEAR, drop);
         }
-        self.shard.held_ms.set(None);
     }
 }

@@ -1,5 +1,5 @@
 //! A new node takes in the `dump.rdb` that it finds in its directory: a file of Redis or Valkey, or a
-//! backup of one shard. Where there is an `appendonlydir`, that counts, as in Redis with `appendonly yes`.
+//! backup of one shard. It loads a Redis AOF in the same way; [`files`] decides between the two.
 //!
 //! What is in it becomes the shard's first snapshot, in the place of its first entry: from there on it
 //! is like any other state, and followers that join get it. The file itself is only read. A node that
@@ -7,6 +7,7 @@
 //!
 //! The same two things, a file and writes behind it, may come from a server that runs: [`Intake`].
 
+mod files;
 mod intake;
 mod writes;
 
@@ -20,9 +21,10 @@ use quoris_engine::{Engine, Interests, Seeds, Settings, Stamp};
 use quoris_storage::{Disk, DiskFile, OpenMode, read_file};
 use tokio::time::{Instant, sleep};
 
+use self::files::DataSet;
+pub use self::files::RedisFiles;
 pub use self::intake::Intake;
-use self::writes::{Cutter, Files, manifest_beside};
-use crate::loading::sizes;
+use self::writes::{Cutter, Files};
 use crate::{ENGINE_VERSION, Shard};
 
 /// Read or written at once.
@@ -43,33 +45,20 @@ pub struct NotTakenIn {
     pub problem: String,
 }
 
-/// How many bytes there are to take in at `path` or beside it.
-pub(crate) fn bytes_to_take_in(disk: &dyn Disk, path: &Path) -> u64 {
-    let log: u64 =
-        manifest_beside(path).parent().map_or(0, |dir| sizes(disk, dir, "").iter().sum());
-    let dump = || disk.open(path, OpenMode::Read).ok()?.len().ok();
-    if log > 0 { log } else { dump().unwrap_or(0) }
-}
-
-/// Takes in what there is at `path` or beside it, if the node is new. The keys are hashed under `seeds`.
+/// Loads the data that Redis has left, if the node is new. The keys are hashed under `seeds`.
 ///
 /// # Errors
 /// See [`NotTakenIn`]; the node then has no state, and the next start tries again.
 pub async fn take_in(
     shard: &Shard,
-    (path, seeds): (&Path, Seeds),
+    (files, seeds): (&RedisFiles, Seeds),
     options: &GroupOptions,
     disk: &Arc<dyn Disk>,
 ) -> Result<(), NotTakenIn> {
-    let manifest = manifest_beside(path);
-    let log_dir = manifest.parent().expect("it is in a directory");
-    // A log without its manifest is damaged, and no reason to take an older file.
-    let has_writes = disk.list(log_dir).is_ok_and(|names| !names.is_empty());
-    let path = if has_writes { &manifest } else { path };
+    let found = files.find(&**disk)?;
+    let Some(any) = found.aof.as_ref().or(found.rdb.as_ref()) else { return Ok(()) };
+    let path = any.path();
     let failed = |error: std::io::Error| refused(path, error.to_string());
-    if !has_writes && !disk.exists(path).map_err(failed)? {
-        return Ok(());
-    }
     if !shard.cluster().formation().is_alone() || options.has_past(&**disk).map_err(failed)? {
         tracing::info!(
             "{} is left alone: this node has a state already. A node takes it in that starts on a \
@@ -78,20 +67,28 @@ pub async fn take_in(
         );
         return Ok(());
     }
-    let since = Instant::now();
+    let Some(chosen) = files.choose(&found)? else { return Ok(()) };
+    let (path, since) = (chosen.path(), Instant::now());
+    let failed = |error: std::io::Error| refused(path, error.to_string());
     tracing::info!("taking in {}", path.display());
-    let mut engine = if has_writes {
-        load_with_writes(shard, (path, seeds), &**disk).await?
-    } else {
-        let (engine, end) = load(shard, (path, seeds), &**disk).await?;
-        if end < Source::open(shard, path, &**disk)?.len {
-            return Err(refused(path, format!("byte {end}: there is more behind its end")));
+    for other in [&found.aof, &found.rdb].into_iter().flatten().filter(|other| *other != chosen) {
+        let ignored = other.path().display();
+        tracing::warn!(%ignored, "found both an AOF and an RDB file; appendonly selects one");
+    }
+    let mut engine = match chosen {
+        DataSet::Rdb(_) => load_rdb(shard, (path, seeds), &**disk).await?,
+        DataSet::Aof(_) => {
+            let parts = Files { base: Some(path.clone()), writes: Vec::new() };
+            load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
         }
-        engine
+        DataSet::Manifest(_) => {
+            let parts = read_manifest(path, &**disk)?;
+            load_aof(shard, (parts, seeds), files.load_truncated, &**disk).await?
+        }
     };
+    configure(shard, &mut engine).map_err(|problem| refused(path, problem))?;
     // Without it, everything would seem to have been idle since 1970.
-    let stamp = Stamp { now_ms: shard.now_ms(), seed: 0, engine_version: ENGINE_VERSION };
-    engine.begin(stamp, Interests::default()).finish();
+    engine.begin(stamp(shard), Interests::default()).finish();
     engine.leave_cluster();
     write(&mut engine, options, disk).await.map_err(failed)?;
     let keyspace = engine.keyspace();
@@ -104,6 +101,46 @@ pub async fn take_in(
     }
     shard.loading.turn_to_next();
     Ok(())
+}
+
+fn stamp(shard: &Shard) -> Stamp {
+    Stamp { now_ms: shard.now_ms(), seed: 0, engine_version: ENGINE_VERSION }
+}
+
+/// Applies the node's replicated settings, and checks that clients can select every database with keys.
+fn configure(shard: &Shard, engine: &mut Engine) -> Result<(), String> {
+    let mut failed = 0;
+    if let Some(payload) = shard.pending_settings.payload_for(engine.settings()) {
+        let mut applying = engine.begin(stamp(shard), Interests::default());
+        failed = applying.run_payload(&payload).expect("the engine knows its settings");
+        drop(applying.finish());
+    }
+    let keyspace = engine.keyspace();
+    match (0..keyspace.database_count()).rfind(|db| keyspace.database(*db).len() > 0) {
+        Some(db) if failed > 0 || db >= engine.settings().databases => {
+            Err(format!("it has keys in database {db}; set databases to {} or more", db + 1))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Loads an RDB file. Like Redis, it ignores bytes after the checksum, unless they are commands.
+async fn load_rdb(
+    shard: &Shard,
+    (path, seeds): (&Path, Seeds),
+    disk: &dyn Disk,
+) -> Result<Engine, NotTakenIn> {
+    let (engine, end) = load(shard, (path, seeds), disk).await?;
+    match byte_at(path, end, disk)? {
+        None => {}
+        Some(byte) if WRITES.contains(&byte) => {
+            let problem =
+                format!("byte {end}: commands follow; give an AOF its name, appendfilename");
+            return Err(refused(path, problem));
+        }
+        Some(_) => tracing::warn!(path = %path.display(), end, "skipped bytes after an RDB file"),
+    }
+    Ok(engine)
 }
 
 /// Loads a file with all keys, and returns where they end in it.
@@ -125,41 +162,49 @@ async fn load(
     let end = loader.position();
     caught_up.map_err(|error| refused(path, at_byte(end, error)))?;
     loader.has_ended();
+    if let Some(skipped) = loader.skipped().summary() {
+        tracing::warn!(path = %path.display(), skipped, "skipped parts of an RDB file");
+    }
     let engine = loader.finish().map_err(|error| refused(path, at_byte(end, error)))?;
     let loads = shard.engine.borrow().check_functions_of(&engine);
     loads.map_err(|error| refused(path, format!("a library of functions: {error}")))?;
     Ok((engine, end))
 }
 
-/// Loads what a manifest names.
-async fn load_with_writes(
-    shard: &Shard,
-    (manifest, seeds): (&Path, Seeds),
-    disk: &dyn Disk,
-) -> Result<Engine, NotTakenIn> {
+fn read_manifest(manifest: &Path, disk: &dyn Disk) -> Result<Files, NotTakenIn> {
     let dir = manifest.parent().expect("it is in a directory");
     let text = read_file(disk, manifest).map_err(|error| {
         let name = manifest.file_name().unwrap_or_default().display();
         refused(dir, format!("{name}: {error}"))
     })?;
-    let Files { base, writes } =
-        Files::parse(&text, dir).map_err(|problem| refused(manifest, problem))?;
+    Files::parse(&text, dir).map_err(|problem| refused(manifest, problem))
+}
+
+/// Loads the parts of an AOF. With `load_truncated`, the last one may end in the middle of a write.
+async fn load_aof(
+    shard: &Shard,
+    (Files { base, writes }, seeds): (Files, Seeds),
+    load_truncated: bool,
+    disk: &dyn Disk,
+) -> Result<Engine, NotTakenIn> {
     let (mut engine, mut keys_end) = (Engine::new(Settings::default(), seeds), 0);
     // Redis may have written the first of them as commands, too, or commands behind the keys.
     if let Some(base) = &base
-        && let Some(first) = first_byte(base, disk)?
+        && let Some(first) = byte_at(base, 0, disk)?
         && !WRITES.contains(&first)
     {
         (engine, keys_end) = load(shard, (base, seeds), disk).await?;
     }
+    // The writes may depend on `databases` and `proto-max-bulk-len`. The caller reports a conflict.
+    drop(configure(shard, &mut engine));
     // Functions are compiled when they are loaded.
     engine.inherit_script_host(&mut shard.engine.borrow_mut());
     let mut applied = Ok(());
     let files = base.iter().map(|path| (path, keys_end));
     let mut files = files.chain(writes.iter().map(|path| (path, 0))).peekable();
     while let Some((path, from)) = files.next() {
-        let is_last = files.peek().is_none();
-        applied = repeat_writes(shard, &mut engine, (path, from, is_last), disk).await;
+        let may_be_truncated = load_truncated && files.peek().is_none();
+        applied = repeat_writes(shard, &mut engine, (path, from, may_be_truncated), disk).await;
         if applied.is_err() {
             break;
         }
@@ -168,36 +213,29 @@ async fn load_with_writes(
     applied.map(|()| engine)
 }
 
-/// Makes the writes again that a file has from a place on. Only the last file may end in the middle of one.
+/// Makes the writes again that a file has from a place on.
 async fn repeat_writes(
     shard: &Shard,
     engine: &mut Engine,
-    (path, from, is_last): (&Path, u64, bool),
+    (path, from, may_be_truncated): (&Path, u64, bool),
     disk: &dyn Disk,
 ) -> Result<(), NotTakenIn> {
-    // Nothing expires on the way: what has expired was deleted by a write of its own.
-    let stamp = Stamp { now_ms: 1, seed: 0, engine_version: ENGINE_VERSION };
     let mut source = Source::open(shard, path, disk)?;
     source.at = from;
-    let mut cutter = Cutter::at(from);
+    let mut cutter = Cutter::at(from, 0);
     // What is not whole is looked at again when there is twice as much.
     while let Some(piece) = source.read(PIECE_BYTES.max(cutter.rest.len()))? {
         let payload = cutter.take(&piece, engine).map_err(|problem| refused(path, problem))?;
-        let mut applying = engine.begin(stamp, Interests::default());
-        let made = applying.run_payload(&payload);
-        drop(applying.finish());
-        if let count @ 1.. = made.expect("the cutter lets only known commands through") {
-            let before = cutter.position;
-            return Err(refused(
-                path,
-                format!("before byte {before}: {count} writes are not possible here"),
-            ));
+        let mut applying = engine.begin(stamp(shard), Interests::default());
+        applying.run_payload(&payload).expect("the cutter lets only known commands through");
+        if let Some(error) = applying.finish().replay_error {
+            return Err(refused(path, format!("before byte {}: {error}", cutter.position)));
         }
         tokio::task::yield_now().await;
     }
     match cutter.rest.len() {
         0 => Ok(()),
-        left if is_last => {
+        left if may_be_truncated => {
             tracing::warn!(
                 "{}: the last {left} bytes are a write that was cut short, and are left out",
                 path.display()
@@ -208,14 +246,14 @@ async fn repeat_writes(
     }
 }
 
-fn first_byte(path: &Path, disk: &dyn Disk) -> Result<Option<u8>, NotTakenIn> {
-    let mut byte = [0];
+fn byte_at(path: &Path, offset: u64, disk: &dyn Disk) -> Result<Option<u8>, NotTakenIn> {
     let read = disk.open(path, OpenMode::Read).and_then(|file| {
-        let is_empty = file.is_empty()?;
-        if !is_empty {
-            file.read_exact_at(&mut byte, 0)?;
+        if offset >= file.len()? {
+            return Ok(None);
         }
-        Ok((!is_empty).then_some(byte[0]))
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, offset)?;
+        Ok(Some(byte[0]))
     });
     read.map_err(|error| refused(path, error.to_string()))
 }

@@ -6,17 +6,15 @@
 //!                                           file appendonly.aof.1.incr.aof seq 1 type i
 //! ```
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, Engine};
+use quoris_engine::{Args, Engine, REPLAY, Run, SLOT_COUNT};
 use quoris_resp::{Limits, Parsed, RequestParser, encode_command, parse_i64, split_words};
 
-/// Where the list of the files is, beside `dump.rdb`.
-const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
-
-/// What a master tells its replicas beside writes.
-const TALK: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
+/// Commands that a master propagates although they change no data.
+const NO_EFFECT: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
 
 /// The files that make up a state.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,11 +23,6 @@ pub(super) struct Files {
     pub(super) base: Option<PathBuf>,
     /// What was written since, in order.
     pub(super) writes: Vec<PathBuf>,
-}
-
-/// Where the list would be in the directory of a `dump.rdb`.
-pub(super) fn manifest_beside(dump: &Path) -> PathBuf {
-    dump.with_file_name(MANIFEST)
 }
 
 impl Files {
@@ -86,9 +79,9 @@ pub(super) struct Cutter {
 }
 
 impl Cutter {
-    /// For the rest of a file from a place on.
-    pub(super) fn at(position: u64) -> Cutter {
-        Cutter { position, ..Cutter::default() }
+    /// For the rest of a file or stream from `position` on, where `db` is selected.
+    pub(super) fn at(position: u64, db: u16) -> Cutter {
+        Cutter { position, db, db_max: db, ..Cutter::default() }
     }
 
     /// Takes the next bytes, and returns all that has ended with them as the payload of an entry.
@@ -97,6 +90,7 @@ impl Cutter {
         self.rest.extend_from_slice(bytes);
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
         let mut payload = Vec::new();
+        encode_command(&mut payload, [REPLAY].into_iter());
         let number = self.db.to_string();
         encode_command(&mut payload, [&b"SELECT"[..], number.as_bytes()].into_iter());
         let (mut at, mut db, mut is_open) = (0, self.db, false);
@@ -121,27 +115,26 @@ impl Cutter {
                         Parsed::Incomplete => break,
                         _ => return Err(is_wrong("an empty command")),
                     };
-                    let name = spans[0].of(rest).to_ascii_lowercase();
-                    let is_talk = TALK.contains(&&name[..]);
+                    let args = Args::new(rest, &spans);
+                    let name = args[0].to_ascii_lowercase();
                     match &name[..] {
-                        b"multi" => is_open = true,
-                        b"exec" => is_open = false,
+                        b"multi" if is_open => return Err(is_wrong("MULTI inside a transaction")),
+                        b"exec" if !is_open => return Err(is_wrong("EXEC without MULTI")),
+                        b"multi" | b"exec" => {
+                            is_open = !is_open;
+                            payload.extend_from_slice(&rest[..consumed]);
+                        }
                         b"select" => {
-                            let number = spans.get(1).and_then(|span| parse_i64(span.of(rest)));
-                            db = number
-                                .and_then(|number| u16::try_from(number).ok())
+                            db = number_at(&args, 1)
                                 .ok_or_else(|| is_wrong("no number of a database"))?;
                             self.db_max = self.db_max.max(db);
+                            payload.extend_from_slice(&rest[..consumed]);
                         }
-                        _ if is_talk => {}
-                        _ if is_write(&Args::new(rest, &spans), engine) => {}
-                        _ => {
-                            let name = String::from_utf8_lossy(spans[0].of(rest));
-                            return Err(is_wrong(&format!("an unknown command, \"{name:.64}\"")));
-                        }
-                    }
-                    if !is_talk {
-                        payload.extend_from_slice(&rest[..consumed]);
+                        _ => translate(&name, &args, &rest[..consumed], engine, &mut payload)
+                            .ok_or_else(|| {
+                                let name = String::from_utf8_lossy(&args[0]);
+                                is_wrong(&format!("an unknown command, \"{name:.64}\""))
+                            })?,
                     }
                     consumed
                 }
@@ -159,12 +152,56 @@ impl Cutter {
     }
 }
 
-fn is_write(args: &Args<'_>, engine: &Engine) -> bool {
-    engine.resolve(args).is_some_and(|command| {
-        command.writes()
-            && command.spec.accepts(args.len())
-            && !command.spec.flags.has(Flags::INTERNAL)
-    })
+/// Appends the engine's commands that have the effect of a propagated command, whose name is given in
+/// lower case. Returns `None` if its effect cannot be reproduced.
+fn translate(
+    name: &[u8],
+    args: &Args<'_>,
+    request: &[u8],
+    engine: &Engine,
+    payload: &mut Vec<u8>,
+) -> Option<()> {
+    let is_subcommand =
+        |name: &[u8]| args.try_get(1).is_some_and(|it| it.eq_ignore_ascii_case(name));
+    let slot_at = |at| number_at(args, at).filter(|slot| usize::from(*slot) < SLOT_COUNT);
+    let mut flush_slot = |slot: u16| {
+        encode_command(
+            payload,
+            [&b"quoris.flushslot"[..], slot.to_string().as_bytes()].into_iter(),
+        );
+    };
+    match name {
+        _ if NO_EFFECT.contains(&name) => {}
+        // The progress of an atomic slot migration. Its keys arrive as ordinary writes.
+        b"cluster" if is_subcommand(b"syncslots") => {}
+        b"cluster" if is_subcommand(b"flushslot") => flush_slot(slot_at(2)?),
+        // TRIMSLOTS RANGES count first last [first last ...]
+        b"trimslots" if is_subcommand(b"ranges") => {
+            let mut slots = BTreeSet::new();
+            for at in (3..args.len()).step_by(2) {
+                slots.extend(slot_at(at)?..=slot_at(at + 1)?);
+            }
+            slots.into_iter().for_each(flush_slot);
+        }
+        b"pfcount" if args.len() == 2 => {
+            encode_command(payload, [&b"quoris.pfcount"[..], &args[1]].into_iter());
+        }
+        _ => {
+            let command = engine.resolve(args).filter(|command| {
+                command.spec.accepts(args.len()) && !command.spec.flags.has(Flags::INTERNAL)
+            })?;
+            match command.run {
+                Run::Write(_) => payload.extend_from_slice(request),
+                Run::Read(_) => {}
+                _ => return None,
+            }
+        }
+    }
+    Some(())
+}
+
+fn number_at(args: &Args<'_>, at: usize) -> Option<u16> {
+    u16::try_from(parse_i64(args.try_get(at)?)?).ok()
 }
 
 #[cfg(test)]
@@ -252,7 +289,12 @@ mod tests {
         );
         let bad = command(&["SELECT", "x"]);
         assert!(Cutter::default().take(&bad, &engine()).unwrap_err().contains("database"));
-        for words in [&["SET", "a"][..], &["GET", "a"], &["quoris.verify"], &["JSON.SET", "a"]] {
+        for words in [
+            &["SET", "a"][..],
+            &["TRIMSLOTS", "RANGES", "1", "0", "16384"],
+            &["quoris.verify"],
+            &["JSON.SET", "a"],
+        ] {
             let problem = Cutter::default().take(&command(words), &engine()).unwrap_err();
             assert_eq!(problem, format!("byte 0: an unknown command, {:?}", words[0]));
         }

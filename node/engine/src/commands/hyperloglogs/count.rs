@@ -7,10 +7,12 @@ use quoris_resp::Writer;
 
 use super::read;
 use crate::command::{Args, Command, Run};
-use crate::context::ReadCx;
+use crate::context::{ReadCx, WriteCx};
+use crate::effects::EventClass;
 use crate::error::Result;
-use crate::spec::{Group, Spec, key};
-use crate::types::hyperloglog::Union;
+use crate::spec::{Flags, Group, KeyAccess, Spec, key};
+use crate::types::hyperloglog::{self, Union};
+use crate::version::REDIS_REPLAY;
 
 /// PFCOUNT key [key …]
 pub(super) const PFCOUNT: Command = Command {
@@ -25,6 +27,28 @@ pub(super) const PFCOUNT: Command = Command {
     .complexity("O(1) for one key, O(N) for N keys"),
     run: Run::Read(pfcount),
 };
+
+/// quoris.pfcount key
+///
+/// Replays a `PFCOUNT` that Redis has propagated because it cached the estimate in the value.
+pub(super) const CACHE_COUNT: Command = Command {
+    spec: Spec::new("quoris.pfcount", Group::HyperLogLog, "0.1.0", "Caches the estimate.")
+        .args(&[key("key").access(KeyAccess::UPDATE)])
+        .revision(REDIS_REPLAY)
+        .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
+    run: Run::Write(cache_count),
+};
+
+fn cache_count(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let key = cx.key(&args, 1);
+    if let Some(string) = cx.string(&key)? {
+        let count = read(string)?.count()?;
+        hyperloglog::cache_count(cx.grow_string(&key, 0)?, count);
+        cx.changed(&key, EventClass::String, "pfcount");
+    }
+    reply.ok();
+    Ok(())
+}
 
 fn pfcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let count = if args.len() == 2 {

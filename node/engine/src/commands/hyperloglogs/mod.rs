@@ -10,8 +10,14 @@ use crate::error::{CommandError, Result};
 use crate::keyspace::{Key, StringRef};
 use crate::types::hyperloglog::{Corrupted, HyperLogLog, HyperLogLogRef};
 
-pub(super) const COMMANDS: &[Command] =
-    &[add::PFADD, add::PFMERGE, count::PFCOUNT, debug::PFDEBUG, debug::PFSELFTEST];
+pub(super) const COMMANDS: &[Command] = &[
+    add::PFADD,
+    add::PFMERGE,
+    count::PFCOUNT,
+    count::CACHE_COUNT,
+    debug::PFDEBUG,
+    debug::PFSELFTEST,
+];
 
 const NOT_HYPERLOGLOG: CommandError =
     CommandError::fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");

@@ -118,7 +118,7 @@ fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let expiry = match (ttl, options.absolute) {
         (0, _) => Expiry::Clear,
         (at_ms, true) => Expiry::At(at_ms),
-        (ttl, false) => Expiry::At((cx.now_ms() + ttl).min(i64::MAX as u64)),
+        (ttl, false) => Expiry::At((cx.stamp_ms() + ttl).min(i64::MAX as u64)),
     };
     reply.ok();
     if matches!(expiry, Expiry::At(at_ms) if at_ms <= cx.now_ms()) {

@@ -120,7 +120,8 @@ fn expire(
 ) -> Result {
     let wanted = Conditions::parse(&args)?;
     let value = parse_integer(args.get(2))?;
-    let at_ms = unit.at_ms(value, cx.now_ms()).ok_or_else(|| CommandError::invalid_expire(name))?;
+    let at_ms =
+        unit.at_ms(value, cx.stamp_ms()).ok_or_else(|| CommandError::invalid_expire(name))?;
     let key = cx.key(&args, 1);
     let holds = cx.entry(&key).is_some_and(|entry| wanted.hold(entry.expire_at_ms(), at_ms));
     if holds {

@@ -113,9 +113,12 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         reply.null();
         return Ok(());
     };
-    let now_ms = cx.now_ms();
+    let now_ms = cx.stamp_ms();
     let named = sender.map(|sender| (sender.producer, sender.name_of(words.clone())));
+    // The master has appended this entry, whatever this node remembers of the producer.
+    let is_appended = cx.is_replay() && matches!(wanted, Wanted::Exactly(id) if id > last);
     if let Some((producer, name)) = &named
+        && !is_appended
         && let Some(stream) = cx.get_mut::<Stream>(&key)?
         && let Some(id) = stream.producers().and_then(|all| all.find(producer, name, now_ms))
     {

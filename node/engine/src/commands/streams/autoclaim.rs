@@ -83,7 +83,7 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         return Err(no_group(key.bytes, name));
     }
     meet(cx, &key, name, consumer)?;
-    let now_ms = cx.now_ms() as i64;
+    let now_ms = cx.stamp_ms() as i64;
     let stream = cx.get_mut::<Stream>(&key)?.expect("it was just seen");
     let swept = sweep(stream, name, consumer, options, now_ms);
     reply.array(3);

@@ -145,7 +145,7 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if cx.get::<Stream>(&key)?.and_then(|stream| stream.group(name)).is_none() {
         return Err(no_group(key.bytes, name));
     }
-    let now_ms = cx.now_ms() as i64;
+    let now_ms = cx.stamp_ms() as i64;
     let options = Options::parse(&args, now_ms)?;
     meet(cx, &key, name, consumer)?;
     let stream = cx.get_mut::<Stream>(&key)?.expect("it was just seen");
@@ -191,7 +191,7 @@ pub(super) fn write_claimed(reply: &mut Writer<'_>, stream: &Stream, id: StreamI
 
 /// Notes that a consumer was seen, and makes it if it is new. The group exists.
 pub(super) fn meet(cx: &mut WriteCx<'_>, key: &Key<'_>, group: &[u8], consumer: &[u8]) -> Result {
-    let now_ms = cx.now_ms() as i64;
+    let now_ms = cx.stamp_ms() as i64;
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
     let group = group.expect("the caller has seen it");
     let is_new = group.add_consumer(consumer, now_ms);

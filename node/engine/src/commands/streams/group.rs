@@ -211,7 +211,7 @@ fn group<'c>(cx: &'c mut WriteCx<'_>, key: &Key<'_>, name: &[u8]) -> Result<&'c 
 
 fn create_consumer(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let key = cx.key(&args, 2);
-    let now_ms = cx.now_ms() as i64;
+    let now_ms = cx.stamp_ms() as i64;
     let is_new = group(cx, &key, args.get(3))?.add_consumer(args.get(4), now_ms);
     if is_new {
         cx.changed_silently();

@@ -183,7 +183,7 @@ fn xidmprecord(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
     if name.is_empty() {
         return Err(EMPTY_NAME);
     }
-    let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
+    let (key, now_ms) = (cx.key(&args, 1), cx.stamp_ms());
     let stream = cx.get_mut::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
     if !stream.contains(id) {
         return Err(NO_ENTRY);

@@ -93,7 +93,7 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         return Err(NOT_YET);
     }
     let (group, consumer) = reading.group.expect("the grammar of this command has a group");
-    let now_ms = cx.now_ms() as i64;
+    let now_ms = cx.stamp_ms() as i64;
     let reader = Reader {
         group,
         consumer,

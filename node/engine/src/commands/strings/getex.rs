@@ -89,7 +89,7 @@ fn getex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
             }
         }
         Lifetime::Until(unit, text) => {
-            let at_ms = positive_time(text, unit, cx.now_ms(), "getex")?;
+            let at_ms = positive_time(text, unit, cx.stamp_ms(), "getex")?;
             if at_ms <= cx.now_ms() {
                 cx.remove(&key);
                 cx.changed(&key, EventClass::Generic, "del");

@@ -182,7 +182,7 @@ impl Step {
 fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let options = Options::parse(&args)?;
     let step = Step::of(&options)?;
-    let mut expiry = options.expiry(cx.now_ms())?;
+    let mut expiry = options.expiry(cx.stamp_ms())?;
     let key = cx.key(&args, 1);
     let old_expiry = cx.entry(&key).and_then(Entry::expire_at_ms);
     if options.only_if_none && old_expiry.is_some() {

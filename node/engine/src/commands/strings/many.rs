@@ -106,7 +106,7 @@ fn msetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if options.get || options.comparison.is_some() {
         return Err(SYNTAX);
     }
-    let expiry = options.expiry(cx.now_ms(), "msetex")?;
+    let expiry = options.expiry(cx.stamp_ms(), "msetex")?;
     let mut keys = words.clone().step_by(2);
     let stores = options
         .exists

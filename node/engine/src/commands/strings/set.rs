@@ -175,7 +175,7 @@ fn set(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     if options.combines && !cx.knows(REDIS_8_8) {
         return Err(NOT_YET);
     }
-    let expiry = options.expiry(cx.now_ms(), "set")?;
+    let expiry = options.expiry(cx.stamp_ms(), "set")?;
     if options.get {
         write_old(cx, &key, reply)?;
     }
@@ -216,7 +216,7 @@ fn set_until(
     unit: TimeUnit,
     name: &str,
 ) -> Result {
-    let at_ms = positive_time(args.get(2), unit, cx.now_ms(), name)?;
+    let at_ms = positive_time(args.get(2), unit, cx.stamp_ms(), name)?;
     let key = cx.key(&args, 1);
     store(cx, &key, args.get(3), Expiry::At(at_ms));
     reply.ok();

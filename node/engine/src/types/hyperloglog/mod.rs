@@ -227,6 +227,11 @@ impl HyperLogLog {
     }
 }
 
+/// Stores the estimate in the header of a `HyperLogLog`, and marks it as current.
+pub fn cache_count(bytes: &mut [u8], count: u64) {
+    bytes[8..HEADER].copy_from_slice(&count.to_le_bytes());
+}
+
 /// Adds an element to the bytes of a dense `HyperLogLog`, in place; true if a register changed.
 pub fn add_dense(bytes: &mut [u8], element: &[u8]) -> bool {
     let (index, value) = hash::register_of(element);

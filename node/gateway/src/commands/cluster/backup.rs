@@ -163,6 +163,11 @@ fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let count = taken.map_err(|problem| {
         CommandError::text(format!("ERR byte {}: {problem}", unpacker.position()))
     })?;
+    if piece.is_empty()
+        && let Some(skipped) = unpacker.skipped().summary()
+    {
+        tracing::warn!(skipped, "skipped parts of an RDB file");
+    }
     if !piece.is_empty() {
         *cx.session.copying.borrow_mut() = Some(Box::new(Copying::In(unpacker)));
     }
