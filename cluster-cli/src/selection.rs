@@ -41,6 +41,11 @@ impl Selection {
         !self.wanted.is_empty() || !self.unwanted.is_empty()
     }
 
+    /// Whether every key is copied, under its own name.
+    pub fn is_identity(&self) -> bool {
+        !self.is_partial() && self.renamed.is_empty() && self.databases.is_empty()
+    }
+
     /// What a key is called where it goes; `None` if it is not wanted.
     pub fn target(&self, db: u16, key: &[u8]) -> Option<Named> {
         let fits = |patterns: &[String]| {

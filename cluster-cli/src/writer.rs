@@ -77,15 +77,6 @@ impl Writer {
         Connection::open_as(&self.seed, &self.login).await
     }
 
-    /// A connection of its own to each leader.
-    pub async fn connect_to_leaders(&self) -> Outcome<Vec<Connection>> {
-        let mut leaders = Vec::new();
-        for leader in self.view.shards.iter().filter_map(Shard::leader) {
-            leaders.push(Connection::open_as(&leader.endpoint(), &self.login).await?);
-        }
-        Ok(leaders)
-    }
-
     /// Has the leaders carry requests out, again and again if they change. Returns the replies, in the
     /// order of the requests. A request that is refused for good is a failure.
     pub async fn deliver(&mut self, requests: Vec<Request>) -> Outcome<Vec<Reply>> {

@@ -223,8 +223,11 @@ fn read_member(
     let host = named("endpoint").or_else(|| named("ip")).unwrap_or(answered_at.host.clone());
     let ports = if by_tls { ["tls-port", "port"] } else { ["port", "tls-port"] };
     let port = ports.into_iter().find_map(|name| node.field(name))?.text()?.parse().ok()?;
+    // After a failover, Redis lists the failed master as a master until it returns.
+    let is_replaced =
+        cluster.is_empty() && named("health").is_some_and(|it| it.starts_with("fail"));
     let role = match node.field("role")?.text()?.as_str() {
-        "master" => Role::Leader,
+        "master" if !is_replaced => Role::Leader,
         _ => Role::Follower,
     };
     let offset = node.field("replication-offset").and_then(|value| value.text()?.parse().ok());

@@ -11,7 +11,8 @@ use std::{
 use quoris_resp::Reply;
 use tokio::time::Instant;
 
-use crate::{selection::Named, wire::Read};
+use super::layout::Slots;
+use crate::{selection::Named, view::SLOT_COUNT, wire::Read};
 
 /// A value that was this big is left alone for a while, so that one that always changes is not all that
 /// is copied …
@@ -22,43 +23,43 @@ const BYTES_PER_MS: usize = 10 << 10;
 /// Keys that are not as they were when they were copied.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// The database that the server speaks of.
-    db: u16,
     keys: BTreeSet<Named>,
     /// Those whose turn it is, the next one last.
     round: Vec<Named>,
     /// Big values, and when they may be copied again.
     rests: BTreeMap<Named, Instant>,
-    /// Requests that concern functions, to be passed on as they are.
-    pub functions: Vec<Vec<Vec<u8>>>,
-    /// Databases were emptied.
-    pub is_emptied: bool,
-    /// Databases that have changed places since somebody last looked which keys they have.
-    pub exchanged: BTreeSet<u16>,
-    /// The databases whose keys may have been in this one.
-    twins: BTreeMap<u16, BTreeSet<u16>>,
+    /// Function libraries may have changed.
+    pub has_new_functions: bool,
+    /// Slots in which any key of the source may have been created or changed.
+    pub unscanned: Slots,
+    /// Slots in which any key of the source may have been deleted.
+    pub unswept: Slots,
 }
 
 impl Changes {
     /// This key has changed, or may have.
     pub fn note(&mut self, db: u16, key: &[u8]) {
         self.keys.insert((db, key.to_vec()));
-        // The target may still have it where it was.
-        for twin in self.twins.get(&db).into_iter().flatten() {
-            self.keys.insert((*twin, key.to_vec()));
-        }
     }
 
-    /// Two databases have changed places.
-    fn exchange(&mut self, one: u16, other: u16) {
-        let mut all = BTreeSet::from([one, other]);
-        for db in [one, other] {
-            all.extend(self.twins.get(&db).into_iter().flatten());
-        }
-        for db in &all {
-            self.twins.insert(*db, all.clone());
-        }
-        self.exchanged.extend([one, other]);
+    /// Anything may have happened in these slots.
+    pub fn invalidate(&mut self, slots: &Slots) {
+        self.unscanned.extend(slots);
+        self.unswept.extend(slots);
+        self.has_new_functions = true;
+    }
+
+    /// Whether nothing is known to be outdated.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+            && self.unscanned.is_empty()
+            && self.unswept.is_empty()
+            && !self.has_new_functions
+    }
+
+    /// One of the keys that are to be copied.
+    pub fn any(&self) -> Option<&Named> {
+        self.round.last().or(self.keys.first())
     }
 
     /// How many keys are to be copied.
@@ -93,26 +94,43 @@ impl Changes {
         }
     }
 
-    /// Takes note of a write. Returns true if the server has to be asked which keys are in it.
-    pub fn hear(&mut self, words: &[&[u8]], table: &CommandTable) -> bool {
-        let Some(name) = words.first().map(|name| name.to_ascii_lowercase()) else { return false };
+    /// Notes what a propagated command may have changed on a server that owns `slots`. `db` is the
+    /// database selected in its stream. Returns false if the table does not say which keys that is.
+    pub fn hear(
+        &mut self,
+        words: &[&[u8]],
+        db: &mut u16,
+        slots: &Slots,
+        table: &CommandTable,
+    ) -> bool {
+        let Some(name) = words.first().map(|name| name.to_ascii_lowercase()) else { return true };
         let number = |at: usize| std::str::from_utf8(words.get(at)?).ok()?.parse::<u16>().ok();
+        let is_subcommand =
+            |name: &[u8]| words.get(1).is_some_and(|it| it.eq_ignore_ascii_case(name));
         match &name[..] {
-            b"select" => self.db = number(1).unwrap_or(0),
-            b"flushall" | b"flushdb" => self.is_emptied = true,
-            b"swapdb" => self.exchange(number(1).unwrap_or(0), number(2).unwrap_or(0)),
-            b"function" => {
-                self.functions.push(words.iter().map(|word| word.to_vec()).collect());
+            b"select" => *db = number(1).unwrap_or(0),
+            b"flushall" | b"flushdb" => self.unswept.extend(slots),
+            b"cluster" if is_subcommand(b"flushslot") => self.unswept.extend(number(2)),
+            // TRIMSLOTS RANGES count first last [first last ...]
+            b"trimslots" => {
+                let ranges =
+                    (3..words.len()).step_by(2).filter_map(|at| number(at).zip(number(at + 1)));
+                let trimmed = ranges.flat_map(|(first, last)| first..=last);
+                self.unswept.extend(trimmed.filter(|slot| usize::from(*slot) < SLOT_COUNT));
             }
-            b"publish" | b"spublish" | b"script" => {}
+            // Redis before 7.0 can propagate a script itself, which may write keys that it does not name.
+            b"swapdb" | b"eval" | b"evalsha" => self.invalidate(slots),
+            b"function" => self.has_new_functions = true,
+            b"cluster" if is_subcommand(b"syncslots") => {}
+            b"ping" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" => {}
             _ => {
-                let Some(keys) = table.keys(&name, words) else { return true };
-                keys.iter().for_each(|key| self.note(self.db, key));
+                let Some(keys) = table.keys(&name, words) else { return false };
+                keys.iter().for_each(|key| self.note(*db, key));
                 // The two that reach into another database.
                 let there = match &name[..] {
                     b"move" => number(2),
                     b"copy" => (3..words.len())
-                        .find(|at| words[*at].eq_ignore_ascii_case(b"db"))
+                        .rfind(|at| words[*at].eq_ignore_ascii_case(b"db"))
                         .and_then(|at| number(at + 1)),
                     _ => None,
                 };
@@ -121,14 +139,7 @@ impl Changes {
                 }
             }
         }
-        false
-    }
-
-    /// The keys that the server has found in a write.
-    pub fn told(&mut self, keys: &Reply) {
-        for key in keys.items().iter().filter_map(Reply::as_bytes) {
-            self.note(self.db, key);
-        }
+        true
     }
 }
 
@@ -171,11 +182,8 @@ impl CommandTable {
     fn keys<'a>(&self, name: &[u8], words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         let full = words.get(1).map(|sub| [name, b"|", &sub.to_ascii_lowercase()].concat());
         let place = full.and_then(|full| self.0.get(&full)).or_else(|| self.0.get(name))?;
-        if place.is_movable {
+        if place.is_movable || place.first <= 0 || place.step <= 0 {
             return None;
-        }
-        if place.first <= 0 || place.step <= 0 {
-            return Some(Vec::new());
         }
         let last = if place.last < 0 { words.len() as i64 + place.last } else { place.last };
         let places = (place.first..=last).step_by(place.step as usize);
@@ -228,7 +236,7 @@ mod tests {
         for (write, expected) in cases {
             let mut changes = Changes::default();
             let words: Vec<_> = write.split(' ').map(str::as_bytes).collect();
-            assert!(!changes.hear(&words, &table()), "{write}");
+            assert!(changes.hear(&words, &mut 0, &Slots::new(), &table()), "{write}");
             let expected: Vec<Named> =
                 expected.iter().map(|(db, key)| (*db, key.as_bytes().to_vec())).collect();
             assert_eq!(changes.take(10, false), expected, "{write}");
@@ -236,26 +244,26 @@ mod tests {
         let mut changes = Changes::default();
         for asked in ["SORT a STORE b", "NEWCOMMAND a"] {
             let words: Vec<_> = asked.split(' ').map(str::as_bytes).collect();
-            assert!(changes.hear(&words, &table()), "{asked}");
+            assert!(!changes.hear(&words, &mut 0, &Slots::new(), &table()), "{asked}");
         }
-        changes.hear(&[b"SELECT", b"7"], &table());
-        changes.told(&Reply::Array(vec![Reply::Bulk(b"b".to_vec())]));
-        assert_eq!(changes.take(10, false), [(7, b"b".to_vec())]);
     }
 
     #[test]
-    fn keys_of_exchanged_databases_may_be_in_any_of_them() {
-        let mut changes = Changes::default();
-        for write in ["SWAPDB 1 2", "SWAPDB 2 3", "SELECT 3", "DEL a", "SELECT 4", "DEL b"] {
+    fn writes_without_keys_invalidate_slots() {
+        let cases: [(&str, &[u16], &[u16]); 5] = [
+            ("FLUSHDB ASYNC", &[], &[7]),
+            ("SWAPDB 0 1", &[7], &[7]),
+            ("CLUSTER FLUSHSLOT 3", &[], &[3]),
+            ("TRIMSLOTS RANGES 2 1 2 9 9", &[], &[1, 2, 9]),
+            ("CLUSTER SYNCSLOTS ACK", &[], &[]),
+        ];
+        for (write, unscanned, unswept) in cases {
+            let mut changes = Changes::default();
             let words: Vec<_> = write.split(' ').map(str::as_bytes).collect();
-            changes.hear(
-                &words,
-                &CommandTable::read(&Reply::Array(vec![command("del", &[], [1, -1, 1], vec![])])),
-            );
+            assert!(changes.hear(&words, &mut 0, &Slots::from([7]), &table()), "{write}");
+            assert!(changes.unscanned.iter().eq(unscanned), "{write}");
+            assert!(changes.unswept.iter().eq(unswept), "{write}");
         }
-        assert_eq!(changes.exchanged, BTreeSet::from([1, 2, 3]));
-        let taken: Vec<u16> = changes.take(9, false).into_iter().map(|(db, _)| db).collect();
-        assert_eq!(taken, [1, 2, 3, 4]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use quoris_resp::{Reply, encode_command};
 
-use super::source::{PATIENCE, facts};
+use super::{facts::facts, source::COMMAND_TIMEOUT};
 use crate::{
     failure::Outcome,
     selection::{Named, Selection},
@@ -127,7 +127,7 @@ fn told(value: &Reply, is_ordered: bool, has_scores: bool) -> Vec<String> {
 async fn all(server: &mut Connection, requests: &[Vec<&[u8]>]) -> Outcome<Vec<Reply>> {
     let mut bytes = Vec::new();
     requests.iter().for_each(|words| encode_command(&mut bytes, words.iter().copied()));
-    server.pipeline(&bytes, requests.len(), PATIENCE).await
+    server.pipeline(&bytes, requests.len(), COMMAND_TIMEOUT).await
 }
 
 #[cfg(test)]

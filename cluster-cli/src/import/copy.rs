@@ -1,24 +1,34 @@
-//! Copying: all keys first, then what has changed, for as long as that is wanted.
+//! The copy loop: tracks both topologies, and works off what the followers have noted.
 
-use std::time::Duration;
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    mem::{replace, take},
+    rc::Rc,
+    time::Duration,
+};
 
-use quoris_resp::{Reply, encode_command};
+use quoris_resp::Reply;
 use quoris_topology::key_slot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{
-    source::{Beginning, Source, facts},
+    facts::facts,
+    functions::Functions,
+    layout::{Server, Slots, Watcher},
+    source::{COMMAND_TIMEOUT, Inbox, Position, Snapshot, Source},
     switch::Switched,
+    values::{Reader, call, retryable},
 };
 use crate::{
-    address::Address,
     failure::{Failure, Outcome},
     progress::Progress,
     restore,
     selection::{Named, Selection},
-    table::{bytes, grouped},
+    table::{bytes, counted, grouped},
+    view::{SLOT_COUNT, slot_ranges, to_ranges},
     wire::{Connection, Read as _},
-    writer::{PATIENCE, Request, Writer},
+    writer::Writer,
 };
 
 /// Keys copied at once.
@@ -29,158 +39,321 @@ const REST: usize = 2000;
 const HASTE: Duration = Duration::from_secs(5);
 /// So much of its writes a source may have yet to tell then.
 const LAG_BYTES: u64 = 1 << 20;
-/// After this long it is looked again.
-const LOOK: Duration = Duration::from_millis(100);
+/// How long the loop sleeps when it has nothing to do.
+const IDLE: Duration = Duration::from_millis(100);
+/// How often both topologies are polled, and a failed attempt to finish is repeated.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long slots may be without a reachable master.
+const OUTAGE_TIMEOUT: Duration = Duration::from_mins(1);
+/// How long any other obstacle may prevent finishing.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time for one attempt to catch up while clients keep writing.
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// When it is enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Never.
-    Never,
+    /// At Ctrl-C.
+    Interrupt,
     /// When nothing is left to copy.
     WhenCopied,
     /// When clients have changed over, which they are made to as soon as they can.
     ChangeOver,
 }
 
-/// What was copied.
-#[derive(Clone, Copy, Debug)]
-pub struct Copied {
-    /// Keys, when all were.
-    pub keys: u64,
-    /// Values since.
-    pub changes: u64,
-    /// Keys that were still to be copied.
-    pub left: u64,
+/// Shared between the copier and the handler of Ctrl-C.
+#[derive(Debug, Default)]
+pub struct Control {
+    /// Ctrl-C was pressed.
+    pub is_interrupted: Cell<bool>,
+    /// The copier must not be cancelled: it has paused or closed the source.
+    pub is_switching: Cell<bool>,
 }
 
-/// A connection for the values of keys.
-pub(super) struct Asker {
-    pub(super) server: Connection,
-    /// Where it leads: what somebody has said, only he is sure to have.
-    address: Address,
-    /// The database that is selected, if it is known.
-    pub(super) db: Option<u16>,
-}
+/// An obstacle that has not changed since some time.
+#[derive(Default)]
+struct Stall(Option<(String, Instant)>);
 
-impl Asker {
-    async fn open(source: &Source) -> Outcome<Asker> {
-        let address = source.address().clone();
-        Ok(Asker { server: source.connect().await?, address, db: Some(0) })
+impl Stall {
+    /// Fails once the same obstacle has been reported for `limit`.
+    fn check(&mut self, obstacle: Option<&str>, limit: Duration) -> Outcome {
+        match (obstacle, &self.0) {
+            (Some(now), Some((before, since))) if now == before => {
+                if since.elapsed() >= limit {
+                    return Err(Failure::unfinished(now));
+                }
+            }
+            _ => self.0 = obstacle.map(|text| (text.to_owned(), Instant::now())),
+        }
+        Ok(())
     }
 }
 
-/// Brings everything over.
+/// Copies the keys and functions of one side to the other.
 pub struct Copier<'a> {
+    pub(super) source: Watcher,
+    pub(super) target: Watcher,
     pub(super) writer: Writer,
-    /// One for each source.
-    pub(super) askers: Vec<Asker>,
-    pub(super) sources: &'a [Source],
     pub(super) selection: &'a Selection,
-    /// The target has nothing but what has come from there.
-    is_mirror: bool,
     pub(super) progress: Progress,
-    keys: u64,
-    changes: u64,
+    pub(super) inbox: Rc<Inbox>,
+    /// By [history](Server::history).
+    pub(super) readers: BTreeMap<Rc<str>, Reader>,
+    /// For each slot, the last history that was its only owner.
+    pub(super) owners: Vec<Option<Rc<str>>>,
+    /// The newest `DUMP` format that all masters of the target accept.
+    pub(super) dump_version: u16,
+    pub(super) has_warned_of_producers: bool,
+    /// Streams of sources that are followed by tracking, which reports no changes of consumer groups.
+    pub(super) streams: BTreeSet<Named>,
+    /// The source's names of the keys that were written. `None` if the target has no other keys.
+    written: Option<BTreeSet<Named>>,
+    pub(super) functions: Functions,
+    /// The histories of the target's masters that have received writes.
+    target_histories: BTreeSet<String>,
+    /// `evicted_keys` of the target's servers at the start, by `run_id`.
+    evictions: BTreeMap<String, u64>,
+    /// The last error of a load, a scan or of copying the functions, until a retry succeeds.
+    pub(super) last_error: Option<String>,
+    outage: Stall,
+    /// Keys copied from files and by scans.
+    pub keys: u64,
+    /// Keys copied because they have changed.
+    pub changes: u64,
 }
 
 impl<'a> Copier<'a> {
-    /// Connects to the sources.
+    /// Starts to follow the source. `is_mirror`: the target is empty, so every key in it will be a copy.
     pub async fn new(
-        sources: &'a [Source],
-        selection: &'a Selection,
+        (source, target): (Watcher, Watcher),
         writer: Writer,
+        selection: &'a Selection,
         is_mirror: bool,
         progress: Progress,
     ) -> Outcome<Copier<'a>> {
-        let mut askers = Vec::new();
-        for source in sources {
-            askers.push(Asker::open(source).await?);
-        }
-        Ok(Copier { writer, askers, sources, selection, is_mirror, progress, keys: 0, changes: 0 })
+        let evicted =
+            |it: &Server| (it.facts.text("run_id").into(), it.facts.number("evicted_keys"));
+        let mut copier = Copier {
+            functions: Functions::new(&target).await?,
+            evictions: target.layout.servers.iter().map(evicted).collect(),
+            source,
+            target,
+            writer,
+            selection,
+            progress,
+            inbox: Rc::default(),
+            readers: BTreeMap::new(),
+            owners: vec![None; SLOT_COUNT],
+            dump_version: 0,
+            has_warned_of_producers: false,
+            streams: BTreeSet::new(),
+            written: (!is_mirror).then(BTreeSet::new),
+            target_histories: BTreeSet::new(),
+            last_error: None,
+            outage: Stall::default(),
+            keys: 0,
+            changes: 0,
+        };
+        copier.follow_owners(true);
+        copier.check_target()?;
+        Ok(copier)
     }
 
-    /// Copies until the end.
-    pub async fn run(&mut self, end: End) -> Outcome<Option<Switched>> {
-        let mut has_all = vec![false; self.sources.len()];
-        let mut since = Instant::now();
+    /// Copies until `end`. Returns `Ok` only after [`Copier::catch_up`] has succeeded.
+    pub async fn run(&mut self, end: End, control: &Control) -> Outcome<Option<Switched>> {
+        let (mut polled, mut attempted) = (Instant::now(), None::<Instant>);
+        let (mut loaded, mut stall) = (Instant::now(), Stall::default());
+        let mut ownership = BTreeMap::new();
         loop {
-            let mut copied = 0;
-            for (at, has_all) in has_all.iter_mut().enumerate() {
-                let beginning = self.sources[at].beginning.borrow_mut().take();
-                if let Some(beginning) = beginning {
-                    self.begin(at, beginning).await?;
-                    if std::mem::replace(has_all, true) {
-                        self.look_through(at).await?;
-                    }
-                }
-                if *has_all {
-                    copied += self.copy_changes(at, false).await?;
-                }
+            if polled.elapsed() >= POLL_INTERVAL {
+                self.source.poll().await?;
+                self.adopt_layouts().await?;
+                polled = Instant::now();
             }
-            let has_all = has_all.iter().all(|has_all| *has_all);
-            self.tell(has_all);
+            let has_worked = self.step(false).await?;
+            let has_all = self.has_all();
+            self.show_progress(has_all);
             if !has_all {
-                since = Instant::now();
+                loaded = Instant::now();
             }
-            let haste = since.elapsed().as_millis() / HASTE.as_millis();
-            match end {
+            if control.is_interrupted.get() {
+                let caught_up = match end {
+                    End::Interrupt if has_all => self.catch_up(CATCH_UP_TIMEOUT).await?,
+                    _ => Err("interrupted".to_owned()),
+                };
+                return caught_up.map(|()| None).map_err(Failure::unfinished);
+            }
+            let haste = (loaded.elapsed().as_millis() / HASTE.as_millis()).min(16);
+            let is_due = has_all && attempted.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
+            // An attempt that is bound to fail would pause clients for nothing.
+            let obstacle =
+                self.source.layout.problem().filter(|_| has_all).or(self.last_error.as_deref());
+            let is_served = self.source.layout.is_served() && self.target.layout.is_served();
+            let attempt = match end {
+                _ if !is_served => None,
+                End::Interrupt => self.last_error.clone().map(Err),
+                _ if obstacle.is_some() => obstacle.map(|text| Err(text.to_owned())),
+                End::WhenCopied if is_due && self.left() <= REST << haste => {
+                    attempted = Some(Instant::now());
+                    Some(self.catch_up(CATCH_UP_TIMEOUT).await?.map(|()| None))
+                }
                 End::ChangeOver
-                    if has_all
-                        && self.left() <= REST << haste.min(16)
-                        && self.is_close(LAG_BYTES << haste.min(16)).await =>
+                    if is_due
+                        && self.left() <= REST << haste
+                        && self.lag() <= LAG_BYTES << haste =>
                 {
-                    return self.switch().await.map(Some);
+                    control.is_switching.set(true);
+                    let switched = self.switch().await;
+                    control.is_switching.set(false);
+                    attempted = Some(Instant::now());
+                    Some(switched?.map(Some))
                 }
-                End::WhenCopied if has_all && self.left() == 0 => return Ok(None),
-                _ if copied == 0 => {
-                    let _ = timeout(LOOK, self.sources[0].news.notified()).await;
+                _ => None,
+            };
+            match attempt {
+                Some(Ok(switched)) => return Ok(switched),
+                Some(Err(obstacle)) => {
+                    // Resharding that makes progress is not a stall.
+                    let now = self.source.layout.ownership();
+                    if replace(&mut ownership, now) != ownership {
+                        stall = Stall::default();
+                    }
+                    stall.check(Some(&obstacle), STALL_TIMEOUT)?;
                 }
-                _ => {}
+                None if end == End::Interrupt => stall = Stall::default(),
+                None => {}
+            }
+            if !has_worked {
+                let _ = timeout(IDLE, self.inbox.news.notified()).await;
             }
         }
-    }
-
-    /// Ends with an account.
-    pub fn end(self) -> Copied {
-        let left = self.left() as u64;
-        self.progress.finish();
-        Copied { keys: self.keys, changes: self.changes, left }
     }
 
     /// How many keys are known to be old at the target.
-    pub(super) fn left(&self) -> usize {
-        self.sources.iter().map(|source| source.changes.borrow().len()).sum()
+    pub fn left(&self) -> usize {
+        self.inbox.changes.borrow().len()
     }
 
-    /// Whether the sources have told nearly all of their writes.
-    async fn is_close(&mut self, lag_bytes_max: u64) -> bool {
-        for (source, asker) in self.sources.iter().zip(&mut self.askers) {
-            if !source.is_replicated.get() {
-                continue;
-            }
-            let told = source.offset.get();
-            match facts(&mut asker.server).await {
-                Ok(facts) if asker.address == *source.address() => {
-                    if facts.stream_end().saturating_sub(told) > lag_bytes_max {
-                        return false;
-                    }
-                }
-                _ => {
-                    // Whether the server comes back is seen by whoever follows it.
-                    if let Ok(opened) = Asker::open(source).await {
-                        *asker = opened;
-                    }
-                    return false;
-                }
+    /// What is known to be missing at the target, for an error message.
+    pub fn missing(&self) -> String {
+        let changes = self.inbox.changes.borrow();
+        let mut slots: Slots = changes.unscanned.union(&changes.unswept).copied().collect();
+        for Reader { source, .. } in self.readers.values() {
+            if !source.is_followed() || !matches!(*source.snapshot.borrow(), Snapshot::Unused) {
+                slots.extend(&*source.slots.borrow());
             }
         }
-        true
+        let mut parts = Vec::new();
+        if !slots.is_empty() {
+            parts.push(format!("keys of slots {}", slot_ranges(&to_ranges(slots))));
+        }
+        if let Some((db, key)) = changes.any() {
+            let count = counted(changes.len() as u64, "changed key");
+            parts.push(format!("{count}, such as {} (database {db})", key.escape_ascii()));
+        }
+        if parts.is_empty() { "the latest writes".to_owned() } else { parts.join(" and ") }
     }
 
-    fn tell(&mut self, has_all: bool) {
+    /// Whether every slot has been copied once since it was last invalidated.
+    pub(super) fn has_all(&self) -> bool {
+        let mut sources = self.readers.values().map(|reader| &reader.source);
+        !self.is_loading()
+            && sources.all(|source| source.is_followed())
+            && self.inbox.changes.borrow().unscanned.is_empty()
+    }
+
+    fn is_loading(&self) -> bool {
+        self.readers.values().any(|it| !matches!(*it.source.snapshot.borrow(), Snapshot::Unused))
+    }
+
+    /// The most bytes by which a follower was behind its master at the last poll.
+    fn lag(&self) -> u64 {
+        let lags = self.source.layout.masters().filter_map(|master| {
+            match &*self.readers.get(&*master.history())?.source.position.borrow() {
+                Position::Stream { offset, .. } => master.facts.stream().1.checked_sub(*offset),
+                _ => None,
+            }
+        });
+        lags.max().unwrap_or(0)
+    }
+
+    /// Acts on the source's layout, which the caller has refreshed, and polls the target.
+    pub(super) async fn adopt_layouts(&mut self) -> Outcome {
+        self.follow_owners(false);
+        self.target.poll().await?;
+        self.check_target()?;
+        let mut layouts = [&self.source.layout, &self.target.layout].into_iter();
+        let unserved = layouts.find(|layout| !layout.is_served()).and_then(|it| it.problem());
+        self.outage.check(unserved, OUTAGE_TIMEOUT)
+    }
+
+    /// Follows the masters that own slots now, and invalidates the slots that have changed their owner.
+    fn follow_owners(&mut self, is_first: bool) {
+        let layout = &self.source.layout;
+        let histories: Vec<Rc<str>> = layout.servers.iter().map(|it| it.history().into()).collect();
+        let mut moved = Slots::new();
+        for (slot, (owner, claimant)) in (0..).zip(self.owners.iter_mut().zip(&layout.owners)) {
+            let Some(index) = *claimant else { continue };
+            let (server, history) = (&layout.servers[index], &histories[index]);
+            if owner.as_ref() == Some(history) {
+                continue;
+            }
+            if let Some(old) =
+                owner.replace(Rc::clone(history)).and_then(|it| self.readers.get(&it))
+            {
+                old.source.slots.borrow_mut().remove(&slot);
+            }
+            let reader = self.readers.entry(Rc::clone(history)).or_insert_with(|| {
+                // A later file could overwrite newer values. Loading one does not record its keys, and
+                // Quoris writes it in the format of Redis 7.0, which cannot hold everything.
+                let loads_file = is_first && self.written.is_none() && !server.facts.is_quoris();
+                let snapshot = if loads_file { Snapshot::Wanted } else { Snapshot::Unused };
+                let (endpoint, login) = (server.endpoint.clone(), &self.source.login);
+                Reader::new(Source::new(endpoint, login, snapshot, &self.inbox))
+            });
+            reader.source.slots.borrow_mut().insert(slot);
+            moved.insert(slot);
+        }
+        self.readers.retain(|_, reader| !reader.source.slots.borrow().is_empty());
+        for index in layout.owners.iter().flatten().collect::<BTreeSet<_>>() {
+            let source = &self.readers[&histories[*index]].source;
+            source.endpoint.replace(layout.servers[*index].endpoint.clone());
+        }
+        if !is_first && !moved.is_empty() {
+            self.inbox.changes.borrow_mut().invalidate(&moved);
+        }
+    }
+
+    /// Reacts to the two ways in which a target loses acknowledged writes: eviction, and the failover or
+    /// restart of a Redis.
+    fn check_target(&mut self) -> Outcome {
+        let layout = &self.target.layout;
+        for master in layout.masters() {
+            let before = self.evictions.get(master.facts.text("run_id")).copied().unwrap_or(0);
+            if let evicted @ 1.. = master.facts.number("evicted_keys").saturating_sub(before) {
+                return Err(Failure::unfinished(format!(
+                    "{} has evicted {}; raise its maxmemory",
+                    master.endpoint,
+                    counted(evicted, "key")
+                )));
+            }
+        }
+        if layout.is_served() {
+            let histories: BTreeSet<String> = layout.masters().map(Server::history).collect();
+            let is_quoris = layout.masters().all(|master| master.facts.is_quoris());
+            if !is_quoris && !self.target_histories.is_subset(&histories) {
+                self.readers.values().for_each(|reader| reader.source.lose_track());
+            }
+            self.target_histories = histories;
+            self.dump_version =
+                layout.masters().map(|it| it.facts.dump_version()).min().unwrap_or(0);
+        }
+        Ok(())
+    }
+
+    fn show_progress(&mut self, has_all: bool) {
         if !has_all {
-            let received = self.sources.iter().map(|source| source.received.get()).sum();
+            let received = self.readers.values().map(|reader| reader.source.received.get()).sum();
             if self.progress.is_live() && received > 0 {
                 self.progress.step(format!("receiving all keys: {}", bytes(received)));
             }
@@ -192,201 +365,179 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies all keys of a source.
-    async fn begin(&mut self, at: usize, beginning: Beginning) -> Outcome {
-        let source = &self.sources[at];
-        let name = source.address().to_string();
-        if let Beginning::File(path, len) = beginning {
-            let file = (path.as_path(), len, name.as_str());
-            let mut server = source.connect().await?;
-            // One side is ours.
-            let unpacker = if facts(&mut server).await?.text("quoris_version").is_empty() {
-                self.writer.connect().await?
-            } else {
-                server
-            };
-            let (writer, progress) = (&mut self.writer, &mut self.progress);
-            self.keys += restore::load(file, unpacker, self.selection, writer, progress).await?;
-            return Ok(());
+    /// Does some of the pending work, and returns whether there was any that could be done. `is_last`:
+    /// large values that have just been copied do not wait.
+    pub(super) async fn step(&mut self, is_last: bool) -> Outcome<bool> {
+        if let Some(failure) = self.inbox.failure.take() {
+            return Err(failure);
         }
-        let mut server = source.connect().await?;
-        // Servers before 7.0 have no functions.
-        if let Ok(functions) = server.call(&["FUNCTION", "DUMP"]).await
-            && let Some(functions) = functions.as_bytes()
-        {
-            let words = [&b"FUNCTION"[..], b"RESTORE", functions, b"REPLACE"];
-            self.writer.deliver(vec![Request::of_any(0, &words)]).await?;
+        // Files go first, because they would overwrite newer values.
+        if self.is_loading() {
+            let loaded = retryable(self.load_files().await)?;
+            self.last_error = loaded.as_ref().err().cloned();
+            return Ok(loaded == Ok(true));
         }
-        for (db, keys) in facts(&mut server).await?.databases() {
-            server.call(&["SELECT", &db.to_string()]).await?;
-            let (mut cursor, mut copied) = ("0".to_owned(), 0);
-            loop {
-                let found;
-                (cursor, found) = scan(&mut server, &cursor).await?;
-                let named: Vec<Named> = found.into_iter().map(|key| (db, key)).collect();
-                copied += named.len() as u64;
-                // What cannot be read now is noted as changed.
-                self.keys += self.copy(at, named).await? as u64;
-                let tenths = (copied * 10).checked_div(keys).unwrap_or(10).min(10);
-                self.progress.step(format!("{name}: {} % of database {db}", tenths * 10));
-                if cursor == "0" {
-                    break;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Copies some of the keys of a source that have changed. Returns how many.
-    pub(super) async fn copy_changes(&mut self, at: usize, is_last: bool) -> Outcome<usize> {
-        let source = &self.sources[at];
-        let (is_emptied, exchanged, functions) = {
-            let mut changes = source.changes.borrow_mut();
-            let functions = std::mem::take(&mut changes.functions);
-            let exchanged = std::mem::take(&mut changes.exchanged);
-            (std::mem::take(&mut changes.is_emptied), exchanged, functions)
-        };
-        for db in exchanged {
-            if note_all(source, db).await.is_err() {
-                // Whether the server comes back is seen by whoever follows it.
-                source.changes.borrow_mut().exchanged.insert(db);
-                sleep(LOOK).await;
-            }
-        }
-        if is_emptied {
-            self.look_through(at).await?;
-        }
-        for words in functions {
-            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            self.writer.deliver(vec![Request::of_any(0, &words)]).await?;
-        }
-        let named = source.changes.borrow_mut().take(BATCH, is_last);
-        let copied = self.copy(at, named).await?;
+        let resynced = self.resync().await;
+        self.last_error = retryable(resynced)?.err();
+        let keys = self.inbox.changes.borrow_mut().take(BATCH, is_last);
+        let copied = self.copy(keys).await?;
         self.changes += copied as u64;
-        Ok(copied)
+        Ok(copied > 0)
     }
 
-    /// Copies those of the keys that are wanted, as they are now. Returns how many.
-    async fn copy(&mut self, at: usize, mut named: Vec<Named>) -> Outcome<usize> {
-        let target = |(db, key): &Named| self.selection.target(*db, key);
-        let targets: Vec<Option<Named>> = named.iter().map(target).collect();
-        let mut is_wanted = targets.iter().map(Option::is_some);
-        named.retain(|_| is_wanted.next() == Some(true));
-        if named.is_empty() {
-            return Ok(0);
-        }
-        let source = &self.sources[at];
-        let Some(values) = self.ask(at, &named).await else {
-            // Whether the server comes back is seen by whoever follows it.
-            named.iter().for_each(|(db, key)| source.changes.borrow_mut().note(*db, key));
-            sleep(LOOK).await;
-            if let Ok(opened) = Asker::open(source).await {
-                self.askers[at] = opened;
-            }
-            return Ok(0);
-        };
-        let mut requests = Vec::new();
-        let targets = targets.into_iter().flatten();
-        for (((db, key), (to_db, to_key)), value) in named.iter().zip(targets).zip(values.chunks(2))
-        {
-            if let Some(text) = value.iter().find_map(Reply::as_error) {
-                return Err(self.lost(at, &format!("has refused to tell a value ({text})")));
-            }
-            let Some(dump) = value[1].as_bytes() else {
-                requests.push(Request::about(&to_key, to_db, &[b"DEL", &to_key]));
-                continue;
+    async fn load_files(&mut self) -> Outcome<bool> {
+        for Reader { source, .. } in self.readers.values() {
+            let (path, len) = match &*source.snapshot.borrow() {
+                Snapshot::Ready(path, len) => (Rc::clone(path), *len),
+                _ => continue,
             };
-            source.changes.borrow_mut().copied(&(*db, key.clone()), dump.len());
-            // Without a time to live it is negative; and 0 would mean that there is none.
-            let left = value[0].as_integer().filter(|left| *left >= 0);
-            let left = left.map_or(0, |left| left.max(1)).to_string();
-            let words = [&b"RESTORE"[..], &to_key, left.as_bytes(), dump, b"REPLACE"];
-            requests.push(Request::about(&to_key, to_db, &words));
+            let name = source.endpoint().to_string();
+            let Some(master) = self.target.layout.masters().next() else { return Ok(false) };
+            let unpacker = Connection::open_as(&master.endpoint, &self.target.login).await?;
+            let (writer, progress) = (&mut self.writer, &mut self.progress);
+            let file = (&**path, len, name.as_str());
+            self.keys += restore::load(file, unpacker, self.selection, writer, progress).await?;
+            source.snapshot.replace(Snapshot::Unused);
+            return Ok(true);
         }
-        let count = requests.len();
-        self.writer.deliver(requests).await?;
-        Ok(count)
+        Ok(false)
     }
 
-    /// The time to live and the value of each key; `None` if the server cannot be asked.
-    async fn ask(&mut self, at: usize, named: &[Named]) -> Option<Vec<Reply>> {
-        let asker = &mut self.askers[at];
-        if asker.address != *self.sources[at].address() {
-            return None;
+    /// Handles the changes whose keys are not known. Work that fails stays pending.
+    async fn resync(&mut self) -> Outcome {
+        if !self.source.layout.is_served() || !self.target.layout.is_served() {
+            return Ok(());
         }
-        let (mut request, mut is_turn) = (Vec::new(), Vec::new());
-        for (db, key) in named {
-            if asker.db != Some(*db) {
-                let number = db.to_string();
-                encode_command(&mut request, [&b"SELECT"[..], number.as_bytes()].into_iter());
-                is_turn.push(true);
-                asker.db = Some(*db);
-            }
-            for command in [&b"PTTL"[..], b"DUMP"] {
-                encode_command(&mut request, [command, key].into_iter());
-                is_turn.push(false);
-            }
+        let inbox = Rc::clone(&self.inbox);
+        let sources: Vec<_> = self.readers.values().map(|it| Rc::clone(&it.source)).collect();
+        if sources.iter().any(|source| !source.is_followed()) {
+            return Ok(());
         }
-        let replies = asker.server.pipeline(&request, is_turn.len(), PATIENCE).await.ok()?;
-        let values = replies.into_iter().zip(is_turn).filter(|(_, is_turn)| !is_turn);
-        Some(values.map(|(reply, _)| reply).collect())
-    }
-
-    /// Looks for keys at the target that the source may not have any more: it has emptied databases, or
-    /// has told everything anew.
-    async fn look_through(&mut self, at: usize) -> Outcome {
-        if !self.is_mirror {
-            return Err(self.lost(at, "has removed keys without naming them"));
-        }
-        let source = &self.sources[at];
-        for mut leader in self.writer.connect_to_leaders().await? {
-            for (db, _) in facts(&mut leader).await?.databases() {
-                leader.call(&["SELECT", &db.to_string()]).await?;
-                let mut cursor = "0".to_owned();
-                loop {
-                    let found;
-                    (cursor, found) = scan(&mut leader, &cursor).await?;
-                    let origins = found.iter().flat_map(|key| self.selection.origins(db, key));
-                    for (db, key) in origins.filter(|(_, key)| source.owns(key_slot(key).get())) {
-                        source.changes.borrow_mut().note(db, &key);
-                    }
-                    if cursor == "0" {
-                        break;
-                    }
-                }
+        // Each set is taken before its scan, so that a change during the scan causes another one.
+        if self.written.is_some() || self.target.layout.unsettled.is_none() {
+            let slots = take(&mut inbox.changes.borrow_mut().unswept);
+            let swept = self.sweep(&slots).await;
+            if !matches!(swept, Ok(true)) {
+                inbox.changes.borrow_mut().unswept.extend(slots);
             }
+            swept?;
+        }
+        for source in sources {
+            let slots: Slots = &inbox.changes.borrow().unscanned & &*source.slots.borrow();
+            if slots.is_empty() {
+                continue;
+            }
+            inbox.changes.borrow_mut().unscanned.retain(|slot| !slots.contains(slot));
+            let scanned = self.scan(&source, &slots).await;
+            scanned.inspect_err(|_| inbox.changes.borrow_mut().unscanned.extend(slots))?;
+        }
+        if replace(&mut inbox.changes.borrow_mut().has_new_functions, false) {
+            let copied = self.functions.copy(&self.source, &self.target).await;
+            copied.inspect_err(|_| inbox.changes.borrow_mut().has_new_functions = true)?;
         }
         Ok(())
     }
 
-    fn lost(&self, at: usize, why: &str) -> Failure {
-        Failure::unfinished(format!(
-            "{} {why}; empty the target and run it again",
-            self.sources[at].address()
-        ))
+    /// Copies all keys that a source has in some slots.
+    async fn scan(&mut self, source: &Source, slots: &Slots) -> Outcome {
+        let mut scan = Scan::begin(source.connect().await?).await?;
+        let (name, mut seen) = (source.endpoint(), 0);
+        while let Some(mut keys) = scan.next().await? {
+            seen += keys.len() as u64;
+            keys.retain(|(_, key)| slots.contains(&key_slot(key).get()));
+            self.keys += self.copy(keys).await? as u64;
+            let tenths = (seen * 10).checked_div(scan.total).unwrap_or(10).min(10);
+            self.progress.step(format!("{name}: {} % of the keys", tenths * 10));
+        }
+        Ok(())
     }
-}
 
-/// Notes all keys of a database of a source.
-async fn note_all(source: &Source, db: u16) -> Outcome {
-    let mut server = source.connect().await?;
-    server.call(&["SELECT", &db.to_string()]).await?;
-    let mut cursor = "0".to_owned();
-    loop {
-        let found;
-        (cursor, found) = scan(&mut server, &cursor).await?;
-        let mut changes = source.changes.borrow_mut();
-        found.iter().for_each(|key| changes.note(db, key));
-        if cursor == "0" {
-            return Ok(());
+    /// Finds copies at the target whose originals, in some slots of the source, are gone. Returns false if
+    /// the target has resharded meanwhile, so that a key may have been missed.
+    async fn sweep(&mut self, slots: &Slots) -> Outcome<bool> {
+        let is_affected = |(_, key): &Named| slots.contains(&key_slot(key).get());
+        if slots.is_empty() {
+            return Ok(true);
+        }
+        if let Some(written) = &self.written {
+            let keys: Vec<Named> = written.iter().filter(|it| is_affected(it)).cloned().collect();
+            for keys in keys.chunks(BATCH) {
+                self.note_missing(keys).await?;
+            }
+            return Ok(true);
+        }
+        let before = self.target.layout.ownership();
+        let masters: Vec<_> = self.target.layout.masters().map(|it| it.endpoint.clone()).collect();
+        for master in masters {
+            let server = Connection::open_as(&master, &self.target.login).await?;
+            let mut scan = Scan::begin(server.with_patience(COMMAND_TIMEOUT)).await?;
+            while let Some(keys) = scan.next().await? {
+                let origins = keys.iter().flat_map(|(db, key)| self.selection.origins(*db, key));
+                self.note_missing(&origins.filter(is_affected).collect::<Vec<_>>()).await?;
+            }
+        }
+        self.target.poll().await?;
+        Ok(self.target.layout.unsettled.is_none() && self.target.layout.ownership() == before)
+    }
+
+    /// Records that the value of a source's key is being copied.
+    pub(super) fn record(&mut self, key: &Named, bytes: usize, is_stream: bool) {
+        self.inbox.changes.borrow_mut().copied(key, bytes);
+        if let Some(written) = &mut self.written {
+            written.insert(key.clone());
+        }
+        let is_tracked =
+            |it: &Reader| matches!(*it.source.position.borrow(), Position::Tracking { .. });
+        if is_stream && self.readers.values().any(is_tracked) {
+            self.streams.insert(key.clone());
+        }
+    }
+
+    /// Records that a source's key is gone.
+    pub(super) fn forget(&mut self, key: &Named) {
+        self.streams.remove(key);
+        if let Some(written) = &mut self.written {
+            written.remove(key);
         }
     }
 }
 
-/// The next cursor, and some keys.
-async fn scan(server: &mut Connection, cursor: &str) -> Outcome<(String, Vec<Vec<u8>>)> {
-    let found = server.call(&["SCAN", cursor, "COUNT", "512"]).await?;
-    let [next, keys] = found.items() else { return Ok(("0".to_owned(), Vec::new())) };
-    let keys = keys.items().iter().filter_map(Reply::as_bytes).map(<[u8]>::to_vec);
-    Ok((next.text().unwrap_or_default(), keys.collect()))
+/// Iterates over the keys of all databases of a server.
+struct Scan {
+    server: Connection,
+    /// The databases that remain. The last one is being scanned.
+    databases: Vec<u16>,
+    cursor: String,
+    /// The number of keys at the start.
+    total: u64,
+}
+
+impl Scan {
+    async fn begin(mut server: Connection) -> Outcome<Scan> {
+        let facts = facts(&mut server).await?;
+        // A server that is loading reports fewer databases than it has.
+        if facts.number("loading") != 0 {
+            return Err(Failure::unreachable(format!("{} is loading its data", server.endpoint())));
+        }
+        let databases = facts.databases().into_iter().map(|(db, _)| db).collect();
+        Ok(Scan { server, databases, cursor: "0".to_owned(), total: facts.key_count() })
+    }
+
+    async fn next(&mut self) -> Outcome<Option<Vec<Named>>> {
+        let Some(&db) = self.databases.last() else { return Ok(None) };
+        if self.cursor == "0" {
+            call(&mut self.server, &["SELECT", &db.to_string()]).await?;
+        }
+        let reply = call(&mut self.server, &["SCAN", &self.cursor, "COUNT", "512"]).await?;
+        let [cursor, keys] = reply.items() else {
+            let server = self.server.endpoint();
+            return Err(Failure::refused(format!("{server} sent a malformed reply to SCAN")));
+        };
+        self.cursor = cursor.text().unwrap_or_default();
+        if self.cursor == "0" {
+            self.databases.pop();
+        }
+        let keys = keys.items().iter().filter_map(Reply::as_bytes);
+        Ok(Some(keys.map(|key| (db, key.to_vec())).collect()))
+    }
 }

@@ -5,11 +5,11 @@
 //! goes on where it stopped, unless the server has forgotten too much by then; a client begins anew.
 
 use std::{
-    collections::BTreeSet, convert::Infallible, fmt::Display, fs::File, io::Write as _, path::Path,
-    time::Duration,
+    collections::BTreeSet, convert::Infallible, fmt::Display, io::Write, rc::Rc, time::Duration,
 };
 
 use quoris_resp::{Reply, ReplyScanner, encode_command};
+use tempfile::NamedTempFile;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::{Instant, sleep, timeout},
@@ -17,15 +17,19 @@ use tokio::{
 
 use super::{
     changes::CommandTable,
-    source::{Beginning, PATIENCE, Source, facts},
+    facts::facts,
+    source::{COMMAND_TIMEOUT, Position, Snapshot, Source},
+    values::{call, is_redirect},
 };
 use crate::{
+    endpoint::Endpoint,
     failure::{Code, Failure, Outcome},
+    survey::fields,
     tls::Stream,
-    wire::{Connection, Read as _},
+    wire::{Connection, Read as _, is_transient},
 };
 
-/// Between two words of how far the writes are known, and two looks at which databases there are.
+/// Between two acknowledgements, and two attempts to connect.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Between two questions whether everything was told, or whether it is about to be.
 const PING: Duration = Duration::from_millis(50);
@@ -38,126 +42,139 @@ const READ_BYTES: usize = 256 << 10;
 /// The mark behind a file whose length is not known when it is begun.
 const MARK_BYTES: usize = 40;
 
-/// Where a server's writes stand: the name of its history, and a place in that.
-type Place = Option<(String, u64)>;
-
-/// Follows a source for as long as that is possible. Files are put into a directory.
-pub async fn follow(source: &Source, dir: &Path) -> Outcome<Infallible> {
-    let (mut place, mut heard, mut is_client) = (None, Instant::now(), false);
-    loop {
-        let before = source.offset.get();
+/// Follows a source until that fails for good, and then reports the failure to the copier.
+pub async fn follow(source: Rc<Source>) {
+    let (mut heard, mut is_client, mut db) = (Instant::now(), false, 0);
+    let failure = loop {
+        let before = source.position.borrow().clone();
         let Err(failure) =
-            if is_client { watch(source).await } else { replicate(source, &mut place, dir).await };
-        if source.offset.get() != before {
+            if is_client { watch(&source).await } else { replicate(&source, &mut db).await };
+        if *source.position.borrow() != before {
             heard = Instant::now();
         }
-        if failure.code == Code::Refused && !is_client && place.is_none() {
-            is_client = true;
-            continue;
+        match failure.code {
+            Code::Refused if !is_client && !source.is_followed() => is_client = true,
+            Code::Unreachable if heard.elapsed() < ABSENCE_MAX => sleep(PERIOD).await,
+            _ => break failure,
         }
-        let was_followed = is_client || place.is_some();
-        let may_return = failure.code == Code::Unreachable && was_followed;
-        if !may_return || heard.elapsed() > ABSENCE_MAX {
-            return Err(failure);
-        }
-        sleep(PERIOD).await;
-        source.turn_to_next();
-    }
+    };
+    source.inbox.failure.replace(Some(failure));
+    source.inbox.news.notify_one();
 }
 
-/// Is a replica, on one connection.
-async fn replicate(source: &Source, place: &mut Place, dir: &Path) -> Outcome<Infallible> {
+/// Is a replica, on one connection. `db` is the database that is selected in the stream.
+async fn replicate(source: &Source, db: &mut u16) -> Outcome<Infallible> {
     let mut asker = source.connect().await?;
-    let table = CommandTable::read(&asker.call(&["COMMAND"]).await?);
+    let table = CommandTable::read(&call(&mut asker, &["COMMAND"]).await?);
     let mut server = source.connect().await?;
-    server.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
-    let mut line = Line::of(source, server);
-    let next = place.as_ref().map(|(history, offset)| (history.clone(), (offset + 1).to_string()));
-    let (history, next) = next.unwrap_or(("?".into(), "-1".into()));
-    line.say(&["PSYNC", &history, &next]).await?;
+    call(&mut server, &["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+    // Valkey sends hash fields with a TTL only to replicas of release 9 or later. Redis returns an error.
+    server.ask(&["REPLCONF", "version", "9.0.0"]).await?;
+    let mut line = Line::of(source, server, asker);
+    let known = match source.position.borrow().clone() {
+        Position::Stream { id, offset } => Some((id, offset)),
+        _ => None,
+    };
+    let next = known.as_ref().map(|(id, offset)| (id.as_str(), (offset + 1).to_string()));
+    let (id, next) = next.unwrap_or(("?", "-1".into()));
+    line.say(&["PSYNC", id, &next]).await?;
     let answer = line.text().await?;
-    let mut words = answer.split(' ');
-    match (words.next(), words.next(), words.next()) {
-        (Some("+FULLRESYNC"), Some(history), Some(offset)) => {
+    let words: Vec<&str> = answer.split(' ').collect();
+    let (id, begin) = match (&words[..], known.as_ref()) {
+        (["+FULLRESYNC", id, offset, ..], _) => {
             let offset = offset.parse().map_err(|_| line.broken("an offset that is no number"))?;
-            line.receive_file(dir, offset).await?;
-            *place = Some((history.to_owned(), offset));
+            line.receive_snapshot().await?;
+            *db = 0;
+            (*id, offset)
         }
-        (Some("+CONTINUE"), history, _) => {
-            if let (Some(history), Some(place)) = (history, place.as_mut()) {
-                history.clone_into(&mut place.0);
-            }
-        }
-        _ => {
-            return Err(Failure::refused(format!(
-                "{} lets nobody follow it: {}",
-                source.address(),
-                answer.trim_start_matches('-')
-            )));
-        }
-    }
-    source.is_replicated.set(true);
-    let place = place.as_mut().expect("it was told, or known before");
-    let begin = place.1;
-    source.offset.set(begin);
-    let mut told: Option<Instant> = None;
+        (["+CONTINUE", id, ..], Some((_, offset))) => (*id, *offset),
+        (["+CONTINUE"], Some((id, offset))) => (id.as_str(), *offset),
+        _ => return Err(line.refusal(answer.trim_start_matches('-'))),
+    };
+    let (mut offset, mut told) = (begin, None::<Instant>);
     loop {
-        while let Some((write, length)) = line.next()? {
-            let words: Vec<&[u8]> = write.items().iter().filter_map(Reply::as_bytes).collect();
-            if words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"replconf")) {
-                // It wants to know at once.
-                told = None;
-            } else if source.changes.borrow_mut().hear(&words, &table) {
-                let keys = ask_for_keys(&mut asker, &words).await?;
-                source.changes.borrow_mut().told(&keys);
-            }
-            place.1 += length as u64;
-            source.offset.set(place.1);
-            source.news.notify_one();
-        }
+        let noted = note_writes(&mut line, (&mut offset, db), &table).await;
+        source.position.replace(Position::Stream { id: id.to_owned(), offset });
+        source.inbox.news.notify_one();
         // It begins once it hears that its file has come, and may not listen to that at first.
-        let period = if place.1 == begin { PING } else { PERIOD };
-        if told.is_none_or(|told| told.elapsed() >= period) {
-            line.say(&["REPLCONF", "ACK", &place.1.to_string()]).await?;
+        let period = if offset == begin { PING } else { PERIOD };
+        if noted? || told.is_none_or(|told| told.elapsed() >= period) {
+            line.say(&["REPLCONF", "ACK", &offset.to_string()]).await?;
             told = Some(Instant::now());
         }
         line.read_within(period).await?;
     }
 }
 
-async fn ask_for_keys(asker: &mut Connection, write: &[&[u8]]) -> Outcome<Reply> {
+/// Notes the writes that have arrived, and advances `offset` past them. Returns whether the server has
+/// asked for an acknowledgement.
+async fn note_writes(
+    line: &mut Line<'_>,
+    (offset, db): (&mut u64, &mut u16),
+    table: &CommandTable,
+) -> Outcome<bool> {
+    let (source, mut wants_ack) = (line.source, false);
+    let changes = &source.inbox.changes;
+    while let Some((write, length)) = line.next()? {
+        let words: Vec<&[u8]> = write.items().iter().filter_map(Reply::as_bytes).collect();
+        if words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"replconf")) {
+            wants_ack = true;
+        } else if !changes.borrow_mut().hear(&words, db, &source.slots.borrow(), table) {
+            let keys = ask_for_keys(&mut line.asker, &words).await?;
+            keys.iter().for_each(|key| changes.borrow_mut().note(*db, key));
+        }
+        *offset += length as u64;
+    }
+    Ok(wants_ack)
+}
+
+/// A write without keys, such as that of a module, has effects that copying values cannot reproduce.
+async fn ask_for_keys(asker: &mut Connection, write: &[&[u8]]) -> Outcome<Vec<Vec<u8>>> {
     let mut request = Vec::new();
     let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].iter().chain(write).copied().collect();
     encode_command(&mut request, words.into_iter());
-    // A command without keys is answered with an error.
-    Ok(asker.pipeline(&request, 1, PATIENCE).await?.pop().expect("one was asked for"))
+    let reply = asker.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
+    if reply.items().is_empty() {
+        let error = reply.as_error().unwrap_or("it has no keys");
+        let (server, name) = (asker.endpoint(), write[0].escape_ascii());
+        let text = format!("{server} has executed {name}, which cannot be copied: {error}");
+        let may_pass = is_transient(error) || is_redirect(error);
+        return Err(if may_pass { Failure::unreachable(text) } else { Failure::unfinished(text) });
+    }
+    Ok(reply.items().iter().filter_map(Reply::as_bytes).map(<[u8]>::to_vec).collect())
 }
 
 /// Is a client that caches everything, on one connection.
+///
+/// An invalidation does not name its database, and `SWAPDB` causes none. Each round therefore checks for
+/// new databases and for calls of `SWAPDB`, and then waits for the reply to a `PING`.
 async fn watch(source: &Source) -> Outcome<Infallible> {
-    let mut asker = source.connect().await?;
+    let asker = source.connect().await?;
     let mut server = source.connect().await?;
-    server.call(&["HELLO", "3"]).await?;
-    let mut line = Line::of(source, server);
+    call(&mut server, &["HELLO", "3"]).await?;
+    let mut line = Line::of(source, server, asker);
     line.say(&["CLIENT", "TRACKING", "ON", "BCAST"]).await?;
-    let (mut databases, mut looked) = (BTreeSet::new(), None);
+    let answer = line.text().await?;
+    if answer != "+OK" {
+        return Err(line.refusal(answer.trim_start_matches('-')));
+    }
+    let (mut databases, mut swaps) = (BTreeSet::new(), None);
     loop {
-        // Which database a key is in is not told.
-        if looked.is_none_or(|looked: Instant| looked.elapsed() >= PERIOD) {
-            let now = facts(&mut asker).await?.databases().into_iter().map(|(db, _)| db);
-            let now: BTreeSet<u16> = now.collect();
-            if looked.is_some() && !now.is_subset(&databases) {
-                *source.beginning.borrow_mut() = Some(Beginning::Scan);
-            }
-            databases.extend(now);
-            looked = Some(Instant::now());
+        let known = databases.len();
+        databases.extend(facts(&mut line.asker).await?.databases().into_iter().map(|(db, _)| db));
+        let calls = fields(&call(&mut line.asker, &["INFO", "commandstats"]).await?);
+        let calls = calls.get("cmdstat_swapdb").cloned();
+        if swaps.replace(calls.clone()) != Some(calls) || databases.len() > known {
+            source.lose_track();
         }
-        while let Some((told, _)) = line.next()? {
-            match &told {
-                Reply::Push(parts) => {
-                    let mut changes = source.changes.borrow_mut();
+        line.say(&["PING"]).await?;
+        loop {
+            match line.next()? {
+                None => line.read_within(PERIOD).await?,
+                Some((Reply::Push(parts), _)) => {
+                    let mut changes = source.inbox.changes.borrow_mut();
                     match &parts[..] {
-                        [_, Reply::Null] => changes.is_emptied = true,
+                        [_, Reply::Null] => changes.unswept.extend(&*source.slots.borrow()),
                         [_, keys] => {
                             for key in keys.items().iter().filter_map(Reply::as_bytes) {
                                 databases.iter().for_each(|db| changes.note(*db, key));
@@ -166,28 +183,26 @@ async fn watch(source: &Source) -> Outcome<Infallible> {
                         _ => {}
                     }
                 }
-                Reply::Error(text) => {
-                    return Err(Failure::refused(format!(
-                        "{} lets nobody follow it: {text}",
-                        source.address()
-                    )));
-                }
-                // From here on it tells.
-                reply if reply.as_str() == Some("OK") => {
-                    *source.beginning.borrow_mut() = Some(Beginning::Scan);
-                }
-                _ => source.offset.set(source.offset.get() + 1),
+                Some((Reply::Error(text), _)) => return Err(line.refusal(&text)),
+                Some(_) => break,
             }
-            source.news.notify_one();
         }
-        line.say(&["PING"]).await?;
-        line.read_within(PING).await?;
+        let rounds = match *source.position.borrow() {
+            Position::Tracking { rounds } => rounds + 1,
+            _ => 0,
+        };
+        source.position.replace(Position::Tracking { rounds });
+        source.inbox.news.notify_one();
+        sleep(PING).await;
     }
 }
 
 /// A connection over which a server speaks without being asked.
 struct Line<'a> {
     source: &'a Source,
+    endpoint: Endpoint,
+    /// A second connection to the same server, for commands.
+    asker: Connection,
     stream: Box<dyn Stream>,
     scanner: ReplyScanner,
     /// What has come, and how much of it was read.
@@ -197,9 +212,11 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
-    fn of(source: &Source, server: Connection) -> Line<'_> {
+    fn of(source: &Source, server: Connection, asker: Connection) -> Line<'_> {
         Line {
             source,
+            endpoint: server.endpoint(),
+            asker,
             stream: server.into_stream(),
             scanner: ReplyScanner::default(),
             bytes: Vec::new(),
@@ -209,7 +226,14 @@ impl Line<'_> {
     }
 
     fn broken(&self, why: impl Display) -> Failure {
-        Failure::unreachable(format!("{} broke off: {why}", self.source.address()))
+        Failure::unreachable(format!("{} broke off: {why}", self.endpoint))
+    }
+
+    fn refusal(&self, error: &str) -> Failure {
+        let text = format!("{} cannot be followed: {error}", self.endpoint);
+        let may_pass =
+            is_transient(error) || is_redirect(error) || error.starts_with("NOMASTERLINK");
+        if may_pass { Failure::unreachable(text) } else { Failure::refused(text) }
     }
 
     async fn say(&mut self, words: &[&str]) -> Outcome {
@@ -221,6 +245,9 @@ impl Line<'_> {
 
     /// Waits for more, but not for long.
     async fn read_within(&mut self, time: Duration) -> Outcome {
+        if self.endpoint != self.source.endpoint() {
+            return Err(self.broken("its shard has another leader"));
+        }
         self.bytes.drain(..self.start);
         self.start = 0;
         self.bytes.reserve(READ_BYTES);
@@ -258,12 +285,31 @@ impl Line<'_> {
                 }
                 continue;
             }
-            self.read_within(SILENCE_MAX).await?;
+            self.read_within(PERIOD).await?;
         }
     }
 
-    /// Takes in a file of keys as of an offset. One of another offset may still be read.
-    async fn receive_file(&mut self, dir: &Path, offset: u64) -> Outcome {
+    /// Receives the RDB file of a full sync. Unless the copier wants it, it is discarded and the source's
+    /// slots are invalidated.
+    async fn receive_snapshot(&mut self) -> Outcome {
+        let source = self.source;
+        if !matches!(*source.snapshot.borrow(), Snapshot::Wanted) {
+            self.receive_file(&mut std::io::sink()).await?;
+            source.lose_track();
+            return Ok(());
+        }
+        let mut file = NamedTempFile::new().map_err(unwritten)?;
+        self.receive_file(&mut file).await?;
+        // The copier may have turned to scanning meanwhile, but has not read a value yet.
+        if matches!(*source.snapshot.borrow(), Snapshot::Wanted) {
+            let path = Rc::new(file.into_temp_path());
+            source.snapshot.replace(Snapshot::Ready(path, source.received.get()));
+            source.inbox.changes.borrow_mut().has_new_functions = true;
+        }
+        Ok(())
+    }
+
+    async fn receive_file(&mut self, file: &mut impl Write) -> Outcome {
         let source = self.source;
         let header = self.text().await?;
         let what = header.strip_prefix('$').ok_or_else(|| self.broken(format!("\"{header}\"")))?;
@@ -275,11 +321,6 @@ impl Line<'_> {
             Some(_) => usize::MAX,
             None => what.parse().map_err(|_| self.broken("a length that is no number"))?,
         };
-        let name = source.address().to_string().replace([':', '[', ']'], "-");
-        let path = dir.join(format!("{name}-{offset}.rdb"));
-        let unwritten =
-            |error| Failure::unfinished(format!("{}: {error}; see TMPDIR", path.display()));
-        let mut file = File::create(&path).map_err(unwritten)?;
         source.received.set(0);
         loop {
             let rest = &self.bytes[self.start..];
@@ -290,14 +331,18 @@ impl Line<'_> {
             self.start += ready;
             left -= ready;
             source.received.set(source.received.get() + ready as u64);
-            source.news.notify_one();
+            source.inbox.news.notify_one();
             if mark.map_or(left == 0, |mark| self.bytes[self.start..] == *mark) {
                 break;
             }
-            self.read_within(SILENCE_MAX).await?;
+            self.read_within(PERIOD).await?;
         }
         self.start += mark.map_or(0, <[u8]>::len);
-        *source.beginning.borrow_mut() = Some(Beginning::File(path, source.received.get()));
         Ok(())
     }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn unwritten(error: std::io::Error) -> Failure {
+    Failure::unfinished(format!("cannot write a temporary file: {error}; see TMPDIR"))
 }

@@ -12,23 +12,36 @@
 //!
 //! So nothing is done twice, whatever breaks off and begins again; a write may concern keys of any slots; and
 //! a key that changes a thousand times a second is copied as often as there is time.
+//!
+//! Topology changes follow from three rules:
+//!
+//! * A value is read only from the followed owner of its slot ([`values`]), so its next change is noted.
+//! * Whatever changes keys without naming them invalidates slots, which are then scanned on both sides: a
+//!   new owner ([`layout`]), a full sync, `FLUSHALL`, `SWAPDB`, a trimmed slot.
+//! * The command succeeds only through [`barrier`].
 
+mod barrier;
 mod changes;
 mod compare;
 mod copy;
+mod facts;
 mod follow;
+mod functions;
+mod layout;
 pub mod shadow;
 mod source;
 mod switch;
+mod values;
 
-use futures::future::try_join_all;
+use std::time::Duration;
+
 use serde_json::json;
-use tempfile::TempDir;
-use tokio::signal::ctrl_c;
+use tokio::{signal::ctrl_c, task::LocalSet, time::sleep};
 
 use self::{
-    copy::{Copier, End},
-    source::{Source, facts},
+    copy::{CATCH_UP_TIMEOUT, Control, Copier, End},
+    facts::facts,
+    layout::Watcher,
 };
 use crate::{
     address::Address,
@@ -50,32 +63,34 @@ use crate::{
 
 /// Runs `import`.
 pub async fn import(args: &Import) -> Outcome {
-    let sources = Source::find(&args.source.address, &args.source.login()).await?;
+    let source = Watcher::open_served(&args.source.address, &args.source.login()).await?;
     let password = args.access.password.as_deref();
     let survey = survey::take(&args.node, password).await?;
     if args.consent.dry_run {
-        return describe(&sources, &args.selection, &args.node).await;
+        describe(&source, &args.selection, &args.node);
+        return Ok(());
     }
     restore::check(&survey, args.replace, args.consent.yes)?;
+    let target = Watcher::open(&args.node, &Login::own(password)).await?;
     let writer = Writer::new(&args.node, Login::own(password), survey.view);
-    let end = if args.cut_over { End::ChangeOver } else { End::Never };
-    let wanted = (sources.as_slice(), &args.selection);
-    copy(wanted, writer, (end, !args.replace), args.output.json).await
+    let end = if args.cut_over { End::ChangeOver } else { End::Interrupt };
+    let sides = (source, target);
+    copy(sides, writer, &args.selection, (end, !args.replace), args.output.json).await
 }
 
 /// Runs `export`.
 pub async fn export(args: &Export) -> Outcome {
     let there = Login::new(args.target_user.as_deref(), args.target_password.as_deref());
-    let sources = Source::find(&args.node, &Login::own(args.access.password.as_deref())).await?;
+    let own = Login::own(args.access.password.as_deref());
+    let source = Watcher::open_served(&args.node, &own).await?;
     let view = view_of(&args.target, &there).await?;
     if args.consent.dry_run {
-        return describe(&sources, &args.selection, &args.target).await;
+        describe(&source, &args.selection, &args.target);
+        return Ok(());
     }
+    let target = Watcher::open_served(&args.target, &there).await?;
     let writer = Writer::new(&args.target, there, view);
-    let mut keys = 0;
-    for mut leader in writer.connect_to_leaders().await? {
-        keys += facts(&mut leader).await?.databases().iter().map(|(_, keys)| keys).sum::<u64>();
-    }
+    let keys: u64 = target.layout.masters().map(|master| master.facts.key_count()).sum();
     if keys > 0 && !args.replace {
         return Err(Failure::refused(format!(
             "{} has {}; add --replace to overwrite those of the same names and keep the others",
@@ -86,9 +101,9 @@ pub async fn export(args: &Export) -> Outcome {
     if keys > 0 {
         confirm("Overwrite keys of the same names?", args.consent.yes)?;
     }
-    let end = if args.once { End::WhenCopied } else { End::Never };
-    let wanted = (sources.as_slice(), &args.selection);
-    copy(wanted, writer, (end, !args.replace), args.output.json).await
+    let end = if args.once { End::WhenCopied } else { End::Interrupt };
+    let sides = (source, target);
+    copy(sides, writer, &args.selection, (end, !args.replace), args.output.json).await
 }
 
 /// Who has which slots where keys are to go. A server without a cluster has them all.
@@ -114,61 +129,77 @@ async fn view_of(address: &Endpoint, login: &Login) -> Outcome<View> {
     Ok(View { shards: vec![shard] })
 }
 
-/// Copies until the end that was wanted, or until Ctrl-C.
+/// Copies until `end`. Fails unless the target is then complete and current.
 async fn copy(
-    (sources, selection): (&[Source], &Selection),
+    sides: (Watcher, Watcher),
     writer: Writer,
+    selection: &Selection,
     (end, is_mirror): (End, bool),
     is_json: bool,
 ) -> Outcome {
-    let dir = TempDir::new().map_err(|error| {
-        Failure::refused(format!("cannot make a temporary directory: {error}; see TMPDIR"))
-    })?;
-    let mut copier =
-        Copier::new(sources, selection, writer, is_mirror, Progress::new(is_json)).await?;
-    let followers = try_join_all(sources.iter().map(|source| follow::follow(source, dir.path())));
-    let switched = tokio::select! {
-        failure = followers => return Err(failure.expect_err("they follow for ever")),
-        switched = copier.run(end) => Some(switched?),
-        _ = ctrl_c() => None,
+    let name = sides.0.layout.masters().next().map(|master| master.endpoint.address().clone());
+    let copying = async {
+        let mut copier =
+            Copier::new(sides, writer, selection, is_mirror, Progress::new(is_json)).await?;
+        let control = Control::default();
+        let outcome = tokio::select! {
+            outcome = copier.run(end, &control) => outcome,
+            () = interrupt(end, &control) => Err(Failure::unfinished("interrupted")),
+        };
+        match outcome {
+            Ok(switched) => Ok((copier.keys, copier.changes, switched)),
+            Err(failure) => {
+                let text =
+                    format!("{failure}; the copy is incomplete and may lack {}", copier.missing());
+                Err(Failure::new(failure.code, text))
+            }
+        }
     };
-    let total = copier.end();
+    let (keys, changes, switched) = LocalSet::new().run_until(copying).await?;
     if is_json {
-        let switched = switched.flatten();
-        let compared = switched.map(|switched| switched.compared);
         say(json!({
-            "keys": total.keys,
-            "changes": total.changes,
-            "left": total.left,
-            "cut_over": compared.is_some(),
-            "compared": compared,
+            "keys": keys,
+            "changes": changes,
+            "left": 0,
+            "cut_over": switched.is_some(),
+            "compared": switched.map(|switched| switched.compared),
             "source_refuses_writes": switched.is_some_and(|switched| switched.is_closed),
         }));
         return Ok(());
     }
-    let (keys, changes) = (counted(total.keys, "key"), counted(total.changes, "change"));
-    say(format_args!("copied {keys}, and {changes} since"));
-    match switched {
-        Some(Some(switched)) => say(switched.summary(sources[0].address())),
-        Some(None) => {}
-        None => say(format_args!("stopped with {} to copy", counted(total.left, "change"))),
+    say(format_args!("copied {}, and {} since", counted(keys, "key"), counted(changes, "change")));
+    if let Some((switched, name)) = switched.zip(name) {
+        say(switched.summary(&name));
     }
     Ok(())
 }
 
+/// Waits for Ctrl-C, and returns when the copier is to be cancelled. A copier that follows first gets
+/// time to catch up, unless Ctrl-C is pressed again.
+async fn interrupt(end: End, control: &Control) {
+    let _ = ctrl_c().await;
+    control.is_interrupted.set(true);
+    if end == End::Interrupt {
+        tokio::select! {
+            _ = ctrl_c() => {}
+            () = sleep(2 * CATCH_UP_TIMEOUT) => {}
+        }
+    }
+    while control.is_switching.get() {
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
 /// Says what would be copied.
-async fn describe(sources: &[Source], selection: &Selection, target: &Address) -> Outcome {
-    for source in sources {
-        let facts = facts(&mut source.connect().await?).await?;
-        let keys: u64 = facts.databases().iter().map(|(_, keys)| keys).sum();
+fn describe(source: &Watcher, selection: &Selection, target: &Address) {
+    for master in source.layout.masters() {
         say(format_args!(
             "{}: {}, {}{}, {} of memory, to {target}",
-            source.address(),
-            facts.version(),
+            master.endpoint,
+            master.facts.version(),
             if selection.is_partial() { "a part of " } else { "" },
-            counted(keys, "key"),
-            bytes(facts.number("used_memory")),
+            counted(master.facts.key_count(), "key"),
+            bytes(master.facts.number("used_memory")),
         ));
     }
-    Ok(())
 }

@@ -7,7 +7,8 @@ use tokio::time::sleep;
 
 use super::{
     compare::{compare, sample},
-    source::Source,
+    layout::Watcher,
+    source::COMMAND_TIMEOUT,
     view_of,
 };
 use crate::{
@@ -18,6 +19,7 @@ use crate::{
     progress::Progress,
     selection::Named,
     table::{counted, grouped},
+    wire::Connection,
     writer::Writer,
 };
 
@@ -30,13 +32,14 @@ const NAMED_MAX: usize = 20;
 
 /// Runs the command.
 pub async fn run(args: &Compare) -> Outcome {
-    let sources = Source::find(&args.source.address, &args.source.login()).await?;
+    let source = Watcher::open_served(&args.source.address, &args.source.login()).await?;
     let own = Login::own(args.access.password.as_deref());
     let mut cluster = Writer::new(&args.node, own.clone(), view_of(&args.node, &own).await?);
     let mut progress = Progress::new(args.output.json);
     let (mut equal, mut differing) = (0, Vec::new());
-    for source in &sources {
-        let mut server = source.connect().await?;
+    for master in source.layout.masters() {
+        let server = Connection::open_as(&master.endpoint, &source.login).await?;
+        let mut server = server.with_patience(COMMAND_TIMEOUT);
         for _ in 0..args.rounds {
             let mut found = sample(&mut server, &args.selection, &mut cluster).await?;
             equal += found.equal;

@@ -3,27 +3,23 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{
-    compare,
-    copy::Copier,
-    source::{Source, facts},
-};
+use super::{barrier::Attempt, compare, copy::Copier, layout::Server, source, values::retryable};
 use crate::{
     address::Address,
     failure::{Failure, Outcome},
     table::counted,
+    wire::{Connection, Read as _},
 };
 
 /// How long clients that write are kept waiting at most …
 const PAUSE: Duration = Duration::from_secs(30);
 /// … and when it is given up, so that they can go on.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Between two looks at whether all writes have come.
-const LOOK: Duration = Duration::from_millis(2);
-/// So many replicas no server has: it refuses every write.
-const REPLICAS: &str = "2147483647";
+const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Makes a server refuse every write: no server has that many replicas. A lag of 0 would disable the check.
+const CLOSED: [(&str, &str); 2] =
+    [("min-replicas-max-lag", "10"), ("min-replicas-to-write", "2147483647")];
 
 /// What came of it.
 #[derive(Clone, Copy, Debug)]
@@ -54,87 +50,130 @@ impl Switched {
     }
 }
 
-impl Copier<'_> {
-    /// Changes over, or leaves everything as it was.
-    pub async fn switch(&mut self) -> Outcome<Switched> {
-        self.progress.step("changing over");
-        let began = Instant::now();
-        let pause = PAUSE.as_millis().to_string();
-        for at in 0..self.sources.len() {
-            let paused = self.askers[at].server.call(&["CLIENT", "PAUSE", &pause, "WRITE"]).await;
-            if let Err(failure) = paused {
-                self.resume().await;
-                return Err(failure);
+/// A node of the source during the cut-over.
+struct Held {
+    server: Connection,
+    is_master: bool,
+    /// The directives that were changed, with their former values.
+    changed: Vec<(&'static str, String)>,
+}
+
+impl Held {
+    /// Returns false if the server does not allow it.
+    async fn close(&mut self) -> bool {
+        for (name, value) in CLOSED {
+            let old = self.server.call(&["CONFIG", "GET", name]).await;
+            let Some(old) = old.ok().and_then(|it| it.field(name)?.text()) else { return false };
+            self.changed.push((name, old));
+            if self.server.call(&["CONFIG", "SET", name, value]).await.is_err() {
+                return false;
             }
         }
-        let compared = match self.finish(began + PATIENCE).await {
-            Ok(compared) => compared,
-            Err(failure) => {
-                self.resume().await;
-                return Err(failure);
+        true
+    }
+
+    async fn reopen(&mut self) {
+        for (name, value) in self.changed.drain(..) {
+            // A server that has failed keeps no `CONFIG SET`.
+            let _ = self.server.call(&["CONFIG", "SET", name, &value]).await;
+        }
+    }
+}
+
+impl Copier<'_> {
+    /// Changes over, or leaves the source as it was.
+    pub async fn switch(&mut self) -> Outcome<Attempt<Switched>> {
+        self.progress.step("changing over");
+        let mut held = Vec::new();
+        let switched = retryable(self.try_switch(&mut held).await).map(Result::flatten);
+        let has_switched = matches!(switched, Ok(Ok(_)));
+        // A source that could not be closed stays paused, which gives the operator time to stop it.
+        let stays_paused = matches!(switched, Ok(Ok(Switched { is_closed: false, .. })));
+        for node in &mut held {
+            if !has_switched {
+                node.reopen().await;
             }
-        };
-        let mut is_closed = true;
-        for asker in &mut self.askers {
-            // Without a lag that counts, the number of replicas does not.
-            for (name, value) in
-                [("min-replicas-max-lag", "10"), ("min-replicas-to-write", REPLICAS)]
-            {
-                is_closed &= asker.server.call(&["CONFIG", "SET", name, value]).await.is_ok();
+            if node.is_master && !stays_paused {
+                // The pause ends by itself, too.
+                let _ = node.server.call(&["CLIENT", "UNPAUSE"]).await;
+            }
+        }
+        switched
+    }
+
+    async fn try_switch(&mut self, held: &mut Vec<Held>) -> Outcome<Attempt<Switched>> {
+        // Masters without slots and replicas are closed too, because they can become owners later.
+        self.source.ask_all().await?;
+        let is_master = |server: &Server| server.facts.text("role") != "slave";
+        for server in &self.source.layout.servers {
+            let connection = Connection::open_as(&server.endpoint, &self.source.login).await?;
+            let connection = connection.with_patience(source::COMMAND_TIMEOUT);
+            held.push(Held {
+                server: connection,
+                is_master: is_master(server),
+                changed: Vec::new(),
+            });
+        }
+        let (began, pause) = (Instant::now(), PAUSE.as_millis().to_string());
+        for node in held.iter_mut().filter(|node| node.is_master) {
+            node.server.call(&["CLIENT", "PAUSE", &pause, "WRITE"]).await?;
+        }
+        let time_left = || CUT_OVER_TIMEOUT.saturating_sub(began.elapsed());
+        if let Err(obstacle) = self.catch_up(time_left()).await? {
+            return if time_left().is_zero() {
+                Err(too_slow(&obstacle))
+            } else {
+                Ok(Err(obstacle))
+            };
+        }
+        if let Some(obstacle) = self.compare_counts() {
+            return Ok(Err(obstacle));
+        }
+        let compared = self.compare_samples().await?;
+        // Quoris accepts the directives and ignores them.
+        let mut is_closed = self.source.layout.masters().all(|master| !master.facts.is_quoris());
+        for node in held.iter_mut() {
+            is_closed &= node.close().await;
+        }
+        // The pause may have ended early, or a slot may have moved to a master that was not paused.
+        if let Err(obstacle) = self.catch_up(time_left()).await? {
+            return Ok(Err(obstacle));
+        }
+        for master in self.source.layout.servers.iter().filter(|server| is_master(server)) {
+            if !held.iter().any(|it| it.is_master && it.server.endpoint() == master.endpoint) {
+                return Ok(Err(format!("{} became a master during the cut-over", master.endpoint)));
             }
         }
         let paused = began.elapsed();
-        // Where writes are refused now, those who wait are told so.
-        if is_closed {
-            self.resume().await;
+        if !is_closed && paused >= PAUSE {
+            return Err(too_slow("the pause has ended"));
         }
-        Ok(Switched { compared, paused, is_closed })
+        Ok(Ok(Switched { compared, paused, is_closed }))
     }
 
-    async fn resume(&mut self) {
-        for asker in &mut self.askers {
-            // The pause ends by itself, too.
-            let _ = asker.server.call(&["CLIENT", "UNPAUSE"]).await;
+    /// A check that does not depend on the followers. If it fails, everything is copied again.
+    fn compare_counts(&self) -> Option<String> {
+        let (source, target) = (&self.source.layout, &self.target.layout);
+        // Quoris does not count the hashes whose fields expire.
+        if !self.selection.is_identity() || source.masters().any(|it| it.facts.is_quoris()) {
+            return None;
         }
+        let expected: u64 = source.masters().map(|it| it.facts.persistent_keys()).sum();
+        let found: u64 = target.masters().map(|it| it.facts.key_count()).sum();
+        if found >= expected {
+            return None;
+        }
+        self.readers.values().for_each(|reader| reader.source.lose_track());
+        let hint = "a master may hold keys of slots that it does not own";
+        Some(format!("the cluster has fewer keys than the old server ({hint})"))
     }
 
-    /// Copies the last changes, and compares.
-    async fn finish(&mut self, deadline: Instant) -> Outcome<u64> {
-        for at in 0..self.sources.len() {
-            let source: &Source = &self.sources[at];
-            let end = if source.is_replicated.get() {
-                facts(&mut self.askers[at].server).await?.stream_end()
-            } else {
-                // One answer may be on its way.
-                source.offset.get() + 2
-            };
-            while source.offset.get() < end {
-                if Instant::now() >= deadline {
-                    return Err(self.too_slow());
-                }
-                sleep(LOOK).await;
-            }
-            // That nothing was copied may mean that nothing could be.
-            loop {
-                self.copy_changes(at, true).await?;
-                if self.sources[at].changes.borrow().len() == 0 {
-                    break;
-                }
-                if Instant::now() >= deadline {
-                    return Err(self.too_slow());
-                }
-            }
-        }
-        if self.sources.iter().any(|source| source.beginning.borrow().is_some()) {
-            let text =
-                "a server has begun to tell everything anew; clients go on with it. Run it again";
-            return Err(Failure::unfinished(text));
-        }
+    /// Returns how many keys were compared.
+    async fn compare_samples(&mut self) -> Outcome<u64> {
         let mut compared = 0;
-        for at in 0..self.sources.len() {
-            let asker = &mut self.askers[at];
-            let found =
-                compare::sample(&mut asker.server, self.selection, &mut self.writer).await?;
+        for reader in self.readers.values() {
+            let mut server = reader.source.connect().await?;
+            let found = compare::sample(&mut server, self.selection, &mut self.writer).await?;
             if let Some((db, key)) = found.differing.first() {
                 return Err(Failure::unfinished(format!(
                     "the cluster has another value of {} (database {db}); clients go on with the old server",
@@ -142,17 +181,13 @@ impl Copier<'_> {
                 )));
             }
             compared += found.equal;
-            // It has looked at every database.
-            asker.db = None;
         }
         Ok(compared)
     }
+}
 
-    fn too_slow(&self) -> Failure {
-        let left = counted(self.left() as u64, "change");
-        Failure::unfinished(format!(
-            "{left} could not be copied while clients waited; they go on with the old server. Run it again \
-             when there is less to do"
-        ))
-    }
+fn too_slow(obstacle: &str) -> Failure {
+    Failure::unfinished(format!(
+        "{obstacle}; clients go on with the old server. Run it again when there is less to do"
+    ))
 }

@@ -73,7 +73,7 @@ pub use expiry::{Expired, ExpiryPlace};
 pub use keyspace::{Garbage, Key, KeyHasher};
 pub use payload::{REPLAY, UnknownCommand};
 pub use propagation::{Feed, Standing, Told};
-pub use rdb::RdbError;
+pub use rdb::{Downgraded, RdbError, downgrade};
 pub use rng::Rng;
 pub use settings::Settings;
 pub use slot::{SLOT_COUNT, Slot};

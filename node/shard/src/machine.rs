@@ -90,7 +90,7 @@ impl Machine for ShardMachine {
                 return;
             }
         };
-        if failed > 0 {
+        if effects.replay_error.is_some() {
             shard.replay_error.set(effects.replay_error.take());
         }
         shard.frontend().applied(effects, entry.tag, stamp);

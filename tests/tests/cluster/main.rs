@@ -12,6 +12,7 @@ mod failover;
 mod followers;
 mod hosts;
 mod import;
+mod interop;
 mod journal;
 mod members;
 mod moving;

@@ -82,6 +82,11 @@ impl Feed {
         }
     }
 
+    /// The part of its IDs that all leaders share. Each new feed has another one.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The id for somebody who has read up to `since`.
     pub fn id(&self, since: u64) -> String {
         let Some(Term { number, draw, .. }) = self.terms.last() else { return String::new() };

@@ -40,6 +40,7 @@
 
 mod crc64;
 mod distinct;
+mod downgrade;
 mod format;
 mod hash;
 mod input;
@@ -66,6 +67,7 @@ mod zipmap;
 mod tests;
 
 pub(crate) use crc64::crc64;
+pub use downgrade::{Downgraded, downgrade};
 pub(crate) use format::Format;
 pub(crate) use input::Input;
 pub(crate) use load::{load_entry, load_value};

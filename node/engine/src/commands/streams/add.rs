@@ -98,7 +98,8 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
         at = options.parse_from(&args, at + words)?;
     }
     let wanted = args.try_get(at).map(Wanted::parse).transpose()?;
-    if sender.is_some() {
+    // Redis propagates the options together with the ID that it has generated.
+    if sender.is_some() && !cx.is_replay() {
         args.try_get(at).map(Sender::check_id).transpose()?;
     }
     let trim = options.trim(cx)?;

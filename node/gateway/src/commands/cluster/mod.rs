@@ -6,6 +6,7 @@
 //! what to use instead.
 
 mod backup;
+mod downgrade;
 mod drain;
 mod events;
 mod failover;
@@ -40,7 +41,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 46 = [
+subcommands!(SUBCOMMANDS: 47 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -60,6 +61,7 @@ subcommands!(SUBCOMMANDS: 46 = [
     failover::FAILOVER,
     drain::DRAIN,
     drain::UNDRAIN,
+    downgrade::DOWNGRADE,
     form::FORM,
     form::PLANKEY,
     form::SAVECONFIG,
@@ -130,6 +132,8 @@ const HELP_LINES: &[&str] = &[
     "    Return 1 if this node takes <node-id> for failed, otherwise 0.",
     "COUNTKEYSINSLOT <slot>",
     "    Return the number of keys in <slot>.",
+    "DOWNGRADE <payload>",
+    "    Convert a DUMP payload to the format of Redis 7.0. Sent by cluster-cli export.",
     "DRAIN",
     "    Have this node give up all leadership and take none, until UNDRAIN or its end.",
     "EVENTS [COUNT <count>] [SINCE <unix-time-ms>]",

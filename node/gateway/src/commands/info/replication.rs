@@ -54,6 +54,9 @@ fields! { FIELDS:
         Role::Leader => "leader",
         Role::Stopped => "stopped",
     },
+    "quoris_stream_id" => |facts| {
+        facts.gateway.shard.engine.borrow().feed().map_or("none", |feed| feed.name()).to_owned()
+    },
     "quoris_stream_offset" => |facts| {
         facts.gateway.shard.engine.borrow().feed().map_or(0, |feed| feed.end)
     },

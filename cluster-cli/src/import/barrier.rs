@@ -1,0 +1,128 @@
+//! The proof that a copy is complete and current. Every successful exit depends on it.
+
+use std::{rc::Rc, time::Duration};
+
+use quoris_topology::key_slot;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    copy::Copier,
+    facts::facts,
+    source::{Position, Source},
+    values::{call, retryable},
+};
+use crate::{failure::Outcome, table::counted};
+
+/// How often a follower's position is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The pause after a step that could copy nothing.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// `Err` is an obstacle that a later attempt may not meet.
+pub type Attempt<T = ()> = Result<T, String>;
+
+impl Copier<'_> {
+    /// Copies every write that the source has acknowledged before this call:
+    ///
+    /// 1. Each slot has exactly one master, by the masters' own claims, and none is migrating.
+    /// 2. The follower of each master reaches the end of its stream.
+    /// 3. Everything that the followers have noted is copied, and the functions are compared.
+    /// 4. Ownership is still the same, no follower has lost its place, and the target has lost nothing.
+    pub(super) async fn catch_up(&mut self, timeout: Duration) -> Outcome<Attempt> {
+        let deadline = Instant::now() + timeout;
+        if let Err(obstacle) = self.check_settled().await? {
+            return Ok(Err(obstacle));
+        }
+        let ownership = self.source.layout.ownership();
+        let sources: Vec<_> = self.readers.values().map(|it| Rc::clone(&it.source)).collect();
+        for source in sources {
+            if let Err(obstacle) = retryable(reach_end(&source, deadline).await)?.flatten() {
+                return Ok(Err(obstacle));
+            }
+        }
+        {
+            let mut changes = self.inbox.changes.borrow_mut();
+            self.streams.iter().for_each(|(db, key)| changes.note(*db, key));
+            changes.has_new_functions = true;
+        }
+        loop {
+            let has_worked = self.step(true).await?;
+            if let Some(error) = &self.last_error {
+                return Ok(Err(error.clone()));
+            }
+            if self.has_all() && self.inbox.changes.borrow().is_empty() {
+                break;
+            }
+            if Instant::now() >= deadline {
+                // The count tells a busy source from a stalled copy.
+                let copied = counted(self.changes, "change");
+                return Ok(Err(format!("the copy has not caught up after {copied}")));
+            }
+            if !has_worked {
+                if let Err(obstacle) = self.check_settled().await? {
+                    return Ok(Err(obstacle));
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+        if let Some(name) = &self.functions.conflict {
+            let name = name.escape_ascii();
+            return Ok(Err(format!("the masters have different code for the library {name}")));
+        }
+        if let Err(obstacle) = self.check_settled().await? {
+            return Ok(Err(obstacle));
+        }
+        let is_intact = self.has_all() && self.inbox.changes.borrow().unswept.is_empty();
+        if !is_intact || self.source.layout.ownership() != ownership {
+            return Ok(Err("the topology has changed during the final check".to_owned()));
+        }
+        Ok(Ok(()))
+    }
+
+    /// Asks every node of the source, and the masters of the target.
+    async fn check_settled(&mut self) -> Outcome<Attempt> {
+        self.source.ask_all().await?;
+        self.adopt_layouts().await?;
+        let target = &self.target.layout;
+        // A migration in the target only matters while keys that are gone are searched there.
+        let needs_target = !target.is_served() || !self.inbox.changes.borrow().unswept.is_empty();
+        let problem = self.source.layout.problem().or(target.problem().filter(|_| needs_target));
+        Ok(problem.map_or(Ok(()), |problem| Err(problem.to_owned())))
+    }
+}
+
+/// Waits until the follower of a source has noted every write that was acknowledged before this call.
+async fn reach_end(source: &Source, deadline: Instant) -> Outcome<Attempt> {
+    let mut server = source.connect().await?;
+    // A deposed Quoris leader cannot answer a read, so the offset that follows is current.
+    call(&mut server, &["EXISTS", &key_of(source)]).await?;
+    let facts = facts(&mut server).await?;
+    let (stream, end) = facts.stream();
+    let began = source.position.borrow().clone();
+    loop {
+        let has_reached = match (&*source.position.borrow(), &began) {
+            (Position::Stream { id, offset }, _) => id.starts_with(stream) && *offset >= end,
+            // The next round may have begun before this call.
+            (Position::Tracking { rounds }, Position::Tracking { rounds: first }) => {
+                *rounds >= first + 2
+            }
+            _ => false,
+        };
+        if has_reached {
+            return Ok(Ok(()));
+        }
+        // A stream with another ID needs a full sync first.
+        let is_other = matches!(&began, Position::Stream { id, .. } if !id.starts_with(stream));
+        if is_other || began == Position::None || Instant::now() >= deadline {
+            return Ok(Err(format!("the latest writes of {} have not arrived", source.endpoint())));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// A key in one of the source's slots.
+fn key_of(source: &Source) -> String {
+    let slots = source.slots.borrow();
+    let mut keys = (0..1_000_000).map(|number| number.to_string());
+    keys.find(|key| slots.contains(&key_slot(key.as_bytes()).get())).unwrap_or_default()
+}

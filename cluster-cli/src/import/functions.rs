@@ -1,0 +1,92 @@
+//! Function libraries. They are compared and copied as a whole, because every master of a Redis Cluster
+//! has its own and propagates the same change again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quoris_resp::{Reply, encode_command};
+
+use super::{layout::Watcher, source::COMMAND_TIMEOUT};
+use crate::{
+    failure::{Failure, Outcome},
+    wire::{Connection, Read as _, is_transient, is_unknown},
+};
+
+/// Source code by library name.
+type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Keeps the target's libraries equal to those of the source.
+#[derive(Debug)]
+pub struct Functions {
+    /// Libraries that the target had before, and that the source never had. They are kept.
+    foreign: BTreeSet<Vec<u8>>,
+    /// A library whose code differed between the source's masters in the last copy.
+    pub conflict: Option<Vec<u8>>,
+}
+
+impl Functions {
+    /// Call this before anything is copied.
+    pub async fn new(target: &Watcher) -> Outcome<Functions> {
+        Ok(Functions { foreign: union(target).await?.0.into_keys().collect(), conflict: None })
+    }
+
+    /// Loads and deletes libraries on every master of the target.
+    pub async fn copy(&mut self, source: &Watcher, target: &Watcher) -> Outcome {
+        let wanted;
+        (wanted, self.conflict) = union(source).await?;
+        self.foreign.retain(|name| !wanted.contains_key(name));
+        for master in target.layout.masters() {
+            let mut server = Connection::open_as(&master.endpoint, &target.login).await?;
+            let found = list(&mut server).await?;
+            // Outdated libraries go first: a function may have moved from one to another.
+            for (name, code) in &found {
+                if !self.foreign.contains(name) && wanted.get(name) != Some(code) {
+                    function(&mut server, &[b"DELETE", name]).await?;
+                }
+            }
+            for (name, code) in &wanted {
+                if found.get(name) != Some(code) {
+                    function(&mut server, &[b"LOAD", b"REPLACE", code]).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The libraries of all masters, and the name of one on whose code they disagree.
+async fn union(side: &Watcher) -> Outcome<(Libraries, Option<Vec<u8>>)> {
+    let (mut all, mut conflict) = (Libraries::new(), None);
+    for master in side.layout.masters() {
+        let mut server = Connection::open_as(&master.endpoint, &side.login).await?;
+        for (name, code) in list(&mut server).await? {
+            if *all.entry(name.clone()).or_insert_with(|| code.clone()) != code {
+                conflict = Some(name);
+            }
+        }
+    }
+    Ok((all, conflict))
+}
+
+async fn list(server: &mut Connection) -> Outcome<Libraries> {
+    let reply = function(server, &[b"LIST", b"WITHCODE"]).await?;
+    let libraries = reply.items().iter().filter_map(|library| {
+        let field = |name| Some(library.field(name)?.as_bytes()?.to_vec());
+        field("library_name").zip(field("library_code"))
+    });
+    Ok(libraries.collect())
+}
+
+async fn function(server: &mut Connection, arguments: &[&[u8]]) -> Outcome<Reply> {
+    let mut request = Vec::new();
+    encode_command(&mut request, [&[&b"FUNCTION"[..]], arguments].concat().into_iter());
+    let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
+    let Some(error) = reply.as_error() else { return Ok(reply) };
+    // Redis before 7.0 has no functions, and the shards of a Quoris cluster share theirs.
+    if arguments[0] == b"LIST" && is_unknown(error) || error.starts_with("ERR Library not found") {
+        return Ok(Reply::Null);
+    }
+    let subcommand = arguments[0].escape_ascii();
+    let text = format!("{} refused FUNCTION {subcommand}: {error}", server.endpoint());
+    let may_pass = is_transient(error) || super::values::is_redirect(error);
+    Err(if may_pass { Failure::unreachable(text) } else { Failure::refused(text) })
+}

@@ -1,0 +1,331 @@
+//! Which server owns which slot, on either side of a copy.
+//!
+//! One node's view of its cluster can be stale, so ownership is taken from what each master claims for
+//! itself. A server without cluster mode owns all slots.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use quoris_resp::Reply;
+
+use super::facts::{Facts, facts};
+use crate::{
+    address::Address,
+    endpoint::{Endpoint, Identity},
+    failure::{Failure, Outcome},
+    login::Login,
+    view::{SLOT_COUNT, SlotRange, slot_ranges, to_ranges},
+    wire::{Connection, Read as _},
+};
+
+/// A set of hash slots.
+pub type Slots = BTreeSet<u16>;
+
+const ALL_SLOTS: SlotRange = (0, SLOT_COUNT as u16 - 1);
+
+/// The slots in some ranges.
+pub fn slots_in(ranges: &[SlotRange]) -> impl Iterator<Item = u16> {
+    ranges.iter().flat_map(|(first, last)| *first..=*last)
+}
+
+/// A server that has answered.
+#[derive(Debug)]
+pub struct Server {
+    /// Where it is, and its identity.
+    pub endpoint: Endpoint,
+    /// Its reply to `INFO`.
+    pub facts: Facts,
+    /// The slots that it claims. Empty unless it is a master.
+    pub slots: Vec<SlotRange>,
+    /// Slots that it is migrating or importing key by key.
+    open: Slots,
+    /// The nodes that it knows and does not consider failed, by node ID.
+    peers: BTreeMap<String, Endpoint>,
+    /// The slots that have an owner in its view.
+    assigned: Vec<SlotRange>,
+    node: String,
+}
+
+impl Server {
+    /// Identifies a history of acknowledged writes. That of a Quoris shard survives failovers and
+    /// restarts. Redis can lose writes in both.
+    pub fn history(&self) -> String {
+        if self.facts.is_quoris() {
+            return self.facts.text("quoris_shard_id").to_owned();
+        }
+        format!("{}/{}", self.node, self.facts.text("run_id"))
+    }
+}
+
+/// Why slot ownership cannot be relied on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unsettled {
+    /// No reachable master claims these slots, or several do.
+    Unserved(String),
+    /// The keys of these slots are spread over two masters.
+    Migrating(String),
+}
+
+/// The servers of one side at one time.
+#[derive(Debug, Default)]
+pub struct Layout {
+    /// The servers that answered.
+    pub servers: Vec<Server>,
+    /// For each slot, the index of the only server that claims it.
+    pub owners: Vec<Option<usize>>,
+    /// `None` if every assigned slot has exactly one master and none is migrating.
+    pub unsettled: Option<Unsettled>,
+}
+
+impl Layout {
+    fn new(servers: Vec<Server>, assigned: &Slots, errors: &[String]) -> Layout {
+        let (mut owners, mut contested) = (vec![None; SLOT_COUNT], Slots::new());
+        for (index, server) in servers.iter().enumerate() {
+            for slot in slots_in(&server.slots) {
+                if owners[usize::from(slot)].replace(index).is_some() {
+                    contested.insert(slot);
+                }
+            }
+        }
+        contested.iter().for_each(|slot| owners[usize::from(*slot)] = None);
+        let unserved = assigned.iter().copied().filter(|slot| owners[usize::from(*slot)].is_none());
+        let unserved = to_ranges(unserved);
+        let open: Slots = servers.iter().flat_map(|server| &server.open).copied().collect();
+        let unsettled = if !unserved.is_empty() {
+            let cause = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
+            let slots = slot_ranges(&unserved);
+            Some(Unsettled::Unserved(format!(
+                "slots {slots} have no single reachable master{cause}"
+            )))
+        } else if !open.is_empty() {
+            let slots = slot_ranges(&to_ranges(open));
+            Some(Unsettled::Migrating(format!("the migration of slots {slots} is not finished")))
+        } else {
+            None
+        };
+        Layout { servers, owners, unsettled }
+    }
+
+    /// The masters that own slots.
+    pub fn masters(&self) -> impl Iterator<Item = &Server> {
+        self.servers.iter().filter(|server| !server.slots.is_empty())
+    }
+
+    /// The slots of each [history](Server::history).
+    pub fn ownership(&self) -> BTreeMap<String, Vec<SlotRange>> {
+        self.masters().map(|server| (server.history(), server.slots.clone())).collect()
+    }
+
+    /// Why ownership cannot be relied on, for an error message.
+    pub fn problem(&self) -> Option<&str> {
+        let (Unsettled::Unserved(text) | Unsettled::Migrating(text)) = self.unsettled.as_ref()?;
+        Some(text)
+    }
+
+    /// Whether every assigned slot has a master.
+    pub fn is_served(&self) -> bool {
+        !matches!(self.unsettled, Some(Unsettled::Unserved(_)))
+    }
+}
+
+/// Tracks the [`Layout`] of one side while nodes come and go.
+#[derive(Debug)]
+pub struct Watcher {
+    /// The credentials for this side.
+    pub login: Login,
+    /// The most recent result.
+    pub layout: Layout,
+    /// The nodes to ask, by node ID.
+    known: BTreeMap<String, Endpoint>,
+    links: BTreeMap<String, Connection>,
+    /// Every slot that has ever had an owner.
+    assigned: Slots,
+}
+
+impl Watcher {
+    /// Finds the server at `seed`, or all nodes of its cluster.
+    pub async fn open(seed: &Endpoint, login: &Login) -> Outcome<Watcher> {
+        let (server, _) = ask(seed.clone(), None, login).await?;
+        server.facts.check_master(seed)?;
+        if server.facts.number("loading") != 0 {
+            return Err(Failure::refused(format!(
+                "{seed} is loading its data; wait until it serves"
+            )));
+        }
+        if server.assigned.is_empty() {
+            return Err(Failure::refused(format!("no slot is assigned in the cluster of {seed}")));
+        }
+        let mut watcher = Watcher {
+            login: login.clone(),
+            layout: Layout::default(),
+            assigned: slots_in(&server.assigned).collect(),
+            known: server.peers,
+            links: BTreeMap::new(),
+        };
+        watcher.ask_all().await?;
+        Ok(watcher)
+    }
+
+    /// The same, for a command that needs every master now.
+    pub async fn open_served(seed: &Endpoint, login: &Login) -> Outcome<Watcher> {
+        let watcher = Watcher::open(seed, login).await?;
+        match &watcher.layout.unsettled {
+            Some(Unsettled::Unserved(text)) => Err(Failure::unreachable(text)),
+            _ => Ok(watcher),
+        }
+    }
+
+    /// Asks the known masters, and all other nodes only if something has changed.
+    pub async fn poll(&mut self) -> Outcome {
+        if self.layout.unsettled.is_none() {
+            let masters = self.layout.masters().map(|it| (it.node.clone(), it.endpoint.clone()));
+            let (servers, errors) = self.ask_each(masters.collect()).await?;
+            let layout = Layout::new(servers, &self.assigned, &errors);
+            if layout.unsettled.is_none() && layout.ownership() == self.layout.ownership() {
+                self.layout = layout;
+                return Ok(());
+            }
+        }
+        self.ask_all().await
+    }
+
+    /// Asks every node, including replicas, masters without slots and nodes that have just joined.
+    pub async fn ask_all(&mut self) -> Outcome {
+        let (mut servers, mut errors) = (Vec::<Server>::new(), Vec::new());
+        let (mut asked, mut next) = (BTreeSet::new(), self.known.clone());
+        while !next.is_empty() {
+            asked.extend(next.iter().map(|(node, it)| (node.clone(), it.address().clone())));
+            let (answered, failed) = self.ask_each(next).await?;
+            servers.extend(answered);
+            errors.extend(failed);
+            let peers = servers.iter().flat_map(|server| server.peers.clone());
+            next = peers
+                .filter(|(node, it)| !asked.contains(&(node.clone(), it.address().clone())))
+                .filter(|(node, _)| servers.iter().all(|server| server.node != *node))
+                .collect();
+        }
+        // A node that no owner of slots lists has left the cluster.
+        let owners = servers.iter().filter(|server| !server.slots.is_empty());
+        let members: BTreeMap<_, _> = owners.flat_map(|server| server.peers.clone()).collect();
+        if !members.is_empty() {
+            servers.retain(|server| members.contains_key(&server.node));
+            self.links.retain(|node, _| members.contains_key(node));
+            self.known = members;
+        }
+        self.assigned.extend(servers.iter().flat_map(|server| slots_in(&server.assigned)));
+        self.layout = Layout::new(servers, &self.assigned, &errors);
+        Ok(())
+    }
+
+    /// Returns the servers that answered, and the errors of the others.
+    async fn ask_each(
+        &mut self,
+        nodes: BTreeMap<String, Endpoint>,
+    ) -> Outcome<(Vec<Server>, Vec<String>)> {
+        let asking = nodes.into_iter().map(|(node, endpoint)| {
+            let link = self.links.remove(&node);
+            ask(endpoint, link, &self.login)
+        });
+        let (mut servers, mut errors) = (Vec::new(), Vec::new());
+        for answer in join_all(asking.collect::<Vec<_>>()).await {
+            match answer {
+                Ok((server, link)) => {
+                    server.facts.check_master(&server.endpoint)?;
+                    self.links.insert(server.node.clone(), link);
+                    servers.push(server);
+                }
+                Err(failure) => errors.push(failure.to_string()),
+            }
+        }
+        Ok((servers, errors))
+    }
+}
+
+async fn ask(
+    endpoint: Endpoint,
+    link: Option<Connection>,
+    login: &Login,
+) -> Outcome<(Server, Connection)> {
+    let mut link = match link {
+        Some(link) => link,
+        None => Connection::open_as(&endpoint, login).await?,
+    };
+    let (facts, identity) = (facts(&mut link).await?, link.identity().clone());
+    // A node that is removed from its cluster forms a new one and keeps its connections.
+    if facts.text("quoris_cluster_id") != identity.cluster {
+        return Err(Failure::unreachable(format!("{endpoint} has left the cluster")));
+    }
+    let mut server = Server {
+        endpoint: link.endpoint(),
+        facts,
+        slots: Vec::new(),
+        open: Slots::new(),
+        peers: BTreeMap::new(),
+        assigned: Vec::new(),
+        node: identity.node,
+    };
+    if !server.facts.is_cluster() {
+        (server.slots, server.assigned) = (vec![ALL_SLOTS], vec![ALL_SLOTS]);
+        server.peers.insert(String::new(), link.endpoint());
+    } else if server.facts.is_quoris() {
+        for shard in link.view().await?.shards {
+            if shard.members.iter().any(|member| member.id == server.node) {
+                server.slots.clone_from(&shard.slots);
+            }
+            server.peers.extend(shard.members.iter().map(|it| (it.id.clone(), it.endpoint())));
+            server.assigned.extend(shard.slots);
+        }
+    } else {
+        let nodes = link.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
+        let slots = link.call(&["CLUSTER", "SLOTS"]).await?;
+        read_nodes(&mut server, &nodes, &slots);
+    }
+    if server.facts.text("role") == "slave" {
+        server.slots.clear();
+    }
+    Ok((server, link))
+}
+
+/// Reads the reply to `CLUSTER NODES` of Redis or Valkey. `slots`, the reply to `CLUSTER SLOTS`, has the
+/// addresses that clients are meant to use, but only for the shards that own slots.
+fn read_nodes(server: &mut Server, nodes: &str, slots: &Reply) {
+    let members = slots.items().iter().flat_map(|range| range.items().iter().skip(2));
+    let preferred: BTreeMap<String, (String, String)> = members
+        .filter_map(|member| {
+            let [host, port, node, ..] = member.items() else { return None };
+            Some((node.text()?, (host.text().unwrap_or_default(), port.text()?)))
+        })
+        .collect();
+    for line in nodes.lines() {
+        let words: Vec<&str> = line.split(' ').collect();
+        let [node, address, flags, _, _, _, _, _, slots @ ..] = &words[..] else { continue };
+        let has = |flag| flags.split(',').any(|it| it == flag);
+        let ranges: Vec<SlotRange> = slots.iter().filter_map(|word| slot_range(word)).collect();
+        server.assigned.extend(&ranges);
+        if has("myself") {
+            server.slots = ranges;
+            // [slot->-node] or [slot-<-node]
+            let open = slots.iter().filter_map(|word| word.strip_prefix('[')?.split('-').next());
+            server.open = open.filter_map(|slot| slot.parse().ok()).collect();
+        }
+        let listed = address.split('@').next().and_then(|address| address.rsplit_once(':'));
+        let address = preferred.get(*node).map(|(host, port)| (&host[..], &port[..])).or(listed);
+        if let Some((host, port)) = address
+            && let Ok(port) = port.parse()
+            && !["fail", "noaddr", "handshake"].into_iter().any(has)
+        {
+            // A node that does not know its address is on the host that answered.
+            let host = if matches!(host, "" | "?") { &server.endpoint.host } else { host };
+            let identity = Identity { node: (*node).to_owned(), ..Identity::default() };
+            let endpoint = Endpoint::member(Address::new(host, port), identity);
+            server.peers.insert((*node).to_owned(), endpoint);
+        }
+    }
+}
+
+/// Parses `first-last` or a single slot.
+fn slot_range(word: &str) -> Option<SlotRange> {
+    let (first, last) = word.split_once('-').unwrap_or((word, word));
+    let range = (first.parse().ok()?, last.parse().ok()?);
+    (range.1 <= ALL_SLOTS.1).then_some(range)
+}

@@ -1,0 +1,304 @@
+//! Reads values from the master that owns them, and writes them to the target.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use quoris_resp::{Reply, encode_command};
+use quoris_topology::key_slot;
+use tokio::task::JoinHandle;
+
+use super::{
+    copy::Copier,
+    source::{COMMAND_TIMEOUT, Source},
+};
+use crate::{
+    failure::{Code, Failure, Outcome},
+    output::tell,
+    selection::Named,
+    wire::{Connection, Read as _, is_transient, is_unknown},
+    writer::{self, Request},
+};
+
+/// The first byte of the `DUMP` payload of a stream, in each version of the format.
+const STREAM_TYPES: [u8; 5] = [15, 19, 21, 26, 27];
+
+/// Whether an error says that the server cannot answer for a key now.
+pub fn is_redirect(error: &str) -> bool {
+    let code = error.split(' ').next().unwrap_or_default();
+    ["MOVED", "ASK", "REDIRECT", "READONLY", "BUSY"].contains(&code)
+}
+
+/// Turns an error that a retry may overcome into `Ok(Err(reason))`. Any other ends the copy.
+pub fn retryable<T>(outcome: Outcome<T>) -> Outcome<Result<T, String>> {
+    match outcome {
+        Ok(value) => Ok(Ok(value)),
+        Err(failure) if failure.code == Code::Unreachable => Ok(Err(failure.to_string())),
+        Err(failure) => Err(Failure::unfinished(failure.to_string())),
+    }
+}
+
+/// Sends a command. A transient error or a redirect counts as an unreachable server.
+pub async fn call(server: &mut Connection, words: &[&str]) -> Outcome<Reply> {
+    let reply = server.ask(words).await?;
+    let Some(error) = reply.as_error() else { return Ok(reply) };
+    let text = format!("{} refused {}: {error}", server.endpoint(), words[0]);
+    let may_pass = is_transient(error) || is_redirect(error);
+    Err(if may_pass { Failure::unreachable(text) } else { Failure::refused(text) })
+}
+
+/// A source, the task that follows it, and a connection for reading its values.
+pub struct Reader {
+    /// The state shared with the task.
+    pub source: Rc<Source>,
+    follower: JoinHandle<()>,
+    /// With its selected database.
+    link: Option<(Connection, u16)>,
+    /// The server has `PEXPIRETIME` (Redis 7.0), so deadlines are copied exactly.
+    has_deadlines: bool,
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.follower.abort();
+    }
+}
+
+/// What a source holds under a key.
+enum Value {
+    /// Its owner cannot be asked now.
+    Unknown,
+    Missing,
+    Present(Dump),
+}
+
+/// The arguments of `RESTORE`.
+struct Dump {
+    payload: Vec<u8>,
+    /// In milliseconds; 0 for none.
+    ttl: i64,
+    is_absolute: bool,
+}
+
+impl Reader {
+    /// Starts to follow a source.
+    pub fn new(source: Source) -> Reader {
+        let source = Rc::new(source);
+        let follower = tokio::task::spawn_local(super::follow::follow(Rc::clone(&source)));
+        Reader { source, follower, link: None, has_deadlines: true }
+    }
+
+    /// Runs each of `commands` on each key. Returns `None` if the server has no such database.
+    async fn ask(
+        &mut self,
+        db: u16,
+        keys: &[&[u8]],
+        commands: &[&str],
+    ) -> Outcome<Option<Vec<Reply>>> {
+        // After an error the connection is dropped, because replies may be outstanding.
+        let (mut server, selected) = match self.link.take() {
+            Some(link) if link.0.endpoint() == self.source.endpoint() => link,
+            _ => (self.source.connect().await?, 0),
+        };
+        if selected != db {
+            let select = ["SELECT", &db.to_string()];
+            if server
+                .ask(&select)
+                .await?
+                .as_error()
+                .is_some_and(|it| it.starts_with("ERR") && db > 0)
+            {
+                self.link = Some((server, selected));
+                return Ok(None);
+            }
+            call(&mut server, &select).await?;
+        }
+        let mut request = Vec::new();
+        for key in keys {
+            for command in commands {
+                encode_command(&mut request, [command.as_bytes(), key].into_iter());
+            }
+        }
+        let replies =
+            server.pipeline(&request, keys.len() * commands.len(), writer::PATIENCE).await?;
+        self.link = Some((server, db));
+        Ok(Some(replies))
+    }
+
+    /// With `only_exists`, a present value has no payload.
+    async fn read(&mut self, db: u16, keys: &[&[u8]], only_exists: bool) -> Outcome<Vec<Value>> {
+        let ttl = if self.has_deadlines { "PEXPIRETIME" } else { "PTTL" };
+        let commands: &[&str] = if only_exists { &[ttl] } else { &[ttl, "DUMP"] };
+        let Some(replies) = self.ask(db, keys, commands).await? else {
+            return Ok(keys.iter().map(|_| Value::Missing).collect());
+        };
+        if self.has_deadlines && replies.first().and_then(Reply::as_error).is_some_and(is_unknown) {
+            self.has_deadlines = false;
+            return Box::pin(self.read(db, keys, only_exists)).await;
+        }
+        let (mut replies, mut values) = (replies.into_iter(), Vec::new());
+        for key in keys {
+            let ttl = replies.next().unwrap_or(Reply::Null);
+            let dump = if only_exists { Some(Reply::Bulk(Vec::new())) } else { replies.next() };
+            let dump = dump.unwrap_or(Reply::Null);
+            values.push(match (ttl.as_error().or(dump.as_error()), ttl.as_integer()) {
+                (Some(error), _) if is_transient(error) || is_redirect(error) => Value::Unknown,
+                (Some(error), _) => {
+                    let (source, key) = (self.source.endpoint(), key.escape_ascii());
+                    return Err(Failure::refused(format!(
+                        "{source} refused to read {key}: {error}"
+                    )));
+                }
+                // If the key was created between the two commands, it is noted again.
+                (None, Some(-2)) => Value::Missing,
+                (None, ttl) => match dump {
+                    Reply::Bulk(payload) => {
+                        let ttl = ttl.filter(|ttl| *ttl >= 0).map_or(0, |ttl| ttl.max(1));
+                        Value::Present(Dump { payload, ttl, is_absolute: self.has_deadlines })
+                    }
+                    _ => Value::Missing,
+                },
+            });
+        }
+        Ok(values)
+    }
+}
+
+impl Copier<'_> {
+    /// Reads each key from the followed owner of its slot. Redirects are not followed, because a change
+    /// on a server that is not followed would go unnoticed.
+    async fn read<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k Named>,
+        only_exists: bool,
+    ) -> Outcome<BTreeMap<&'k Named, Value>> {
+        let mut groups: BTreeMap<_, Vec<&Named>> = BTreeMap::new();
+        for named in keys {
+            let owner = self.owners[usize::from(key_slot(&named.1).get())].clone();
+            groups.entry((owner, named.0)).or_default().push(named);
+        }
+        let mut values = BTreeMap::new();
+        for ((owner, db), named) in groups {
+            let Some(reader) = owner.and_then(|owner| self.readers.get_mut(&*owner)) else {
+                // No master has ever claimed the slot, which leaves no key to copy.
+                values.extend(named.into_iter().map(|named| (named, Value::Missing)));
+                continue;
+            };
+            if reader.source.is_followed() {
+                let keys: Vec<&[u8]> = named.iter().map(|(_, key)| &key[..]).collect();
+                let read = retryable(reader.read(db, &keys, only_exists).await)?;
+                values.extend(named.into_iter().zip(read.unwrap_or_default()));
+            }
+        }
+        Ok(values)
+    }
+
+    /// Notes those of the source's keys that may not exist any more.
+    pub(super) async fn note_missing(&mut self, keys: &[Named]) -> Outcome {
+        let values = self.read(keys.iter(), true).await?;
+        let missing = keys.iter().filter(|it| !matches!(values.get(it), Some(Value::Present(_))));
+        let mut changes = self.inbox.changes.borrow_mut();
+        missing.for_each(|(db, key)| changes.note(*db, key));
+        Ok(())
+    }
+
+    /// Copies the current values of the selected keys, and returns their number. Keys that cannot be read
+    /// now are noted again.
+    pub(super) async fn copy(&mut self, keys: Vec<Named>) -> Outcome<usize> {
+        // `--rename` and `--database` can map several keys to one, which is deleted only if all are gone.
+        let mut units: BTreeMap<Named, Vec<Named>> = BTreeMap::new();
+        for named in keys {
+            let Some(target) = self.selection.target(named.0, &named.1) else { continue };
+            let mut origins = self.selection.origins(target.0, &target.1);
+            origins.retain(|origin| *origin != named);
+            origins.insert(0, named);
+            units.insert(target, origins);
+        }
+        let mut values = self.read(units.values().flatten(), false).await?;
+        let (mut requests, mut follow_ups) = (Vec::new(), Vec::new());
+        for (target @ (db, key), origins) in &units {
+            let mut found =
+                origins.iter().map(|it| (it, values.remove(it).unwrap_or(Value::Unknown)));
+            match found.find(|(_, value)| !matches!(value, Value::Missing)) {
+                Some((origin, Value::Present(mut dump))) => {
+                    let is_stream =
+                        dump.payload.first().is_some_and(|it| STREAM_TYPES.contains(it));
+                    self.record(origin, dump.payload.len(), is_stream);
+                    if payload_version(&dump.payload) > self.dump_version {
+                        let downgraded = self.downgrade(origin, target, &mut dump.payload).await;
+                        let Ok(deadlines) = retryable(downgraded)? else {
+                            self.inbox.changes.borrow_mut().note(origin.0, &origin.1);
+                            continue;
+                        };
+                        follow_ups.extend(deadlines);
+                    }
+                    requests.push(restore(target, &dump));
+                }
+                Some(((db, key), _)) => self.inbox.changes.borrow_mut().note(*db, key),
+                None => {
+                    origins.iter().for_each(|origin| self.forget(origin));
+                    requests.push(Request::about(key, *db, &[b"DEL", key]));
+                }
+            }
+        }
+        let count = requests.len();
+        self.writer.deliver(requests).await?;
+        // Separately, because `deliver` may reorder requests when it retries.
+        self.writer.deliver(follow_ups).await.map_err(|failure| {
+            Failure::new(failure.code, format!("cannot copy the TTLs of hash fields: {failure}"))
+        })?;
+        Ok(count)
+    }
+
+    /// Has the source convert a payload to the format of Redis 7.0. Returns the requests that restore the
+    /// TTLs of hash fields, which that format cannot hold.
+    async fn downgrade(
+        &mut self,
+        origin: &Named,
+        (db, key): &Named,
+        payload: &mut Vec<u8>,
+    ) -> Outcome<Vec<Request>> {
+        let owner = self.owners[usize::from(key_slot(&origin.1).get())].as_deref();
+        let reader =
+            owner.and_then(|owner| self.readers.get_mut(owner)).expect("it was read there");
+        let (mut server, selected) = match reader.link.take() {
+            Some(link) => link,
+            None => (reader.source.connect().await?, 0),
+        };
+        let mut request = Vec::new();
+        encode_command(&mut request, [&b"CLUSTER"[..], b"DOWNGRADE", payload].into_iter());
+        let reply = server.pipeline(&request, 1, COMMAND_TIMEOUT).await?.remove(0);
+        reader.link = Some((server, selected));
+        let name = origin.1.escape_ascii();
+        let [Reply::Bulk(converted), Reply::Integer(had_producers), deadlines] = reply.items()
+        else {
+            let why = reply.as_error().unwrap_or_default();
+            return Err(Failure::refused(format!(
+                "the target is too old for the key {name} (database {}): {why}; leave it out with --exclude",
+                origin.0
+            )));
+        };
+        if *had_producers != 0 && !std::mem::replace(&mut self.has_warned_of_producers, true) {
+            tell(format_args!(
+                "warning: the target cannot deduplicate XADD; the producer IDs of {name} and any \
+                 other stream are not copied"
+            ));
+        }
+        payload.clone_from(converted);
+        let requests = deadlines.items().chunks_exact(2).filter_map(|pair| {
+            let (field, at_ms) = (pair[0].as_bytes()?, pair[1].text()?);
+            let words = [&b"HPEXPIREAT"[..], key, at_ms.as_bytes(), b"FIELDS", b"1", field];
+            Some(Request::about(key, *db, &words))
+        });
+        Ok(requests.collect())
+    }
+}
+
+fn restore((db, key): &Named, dump: &Dump) -> Request {
+    let ttl = dump.ttl.to_string();
+    let words = [&b"RESTORE"[..], key, ttl.as_bytes(), &dump.payload, b"REPLACE", b"ABSTTL"];
+    Request::about(key, *db, &words[..words.len() - usize::from(!dump.is_absolute)])
+}
+
+/// A payload ends with its format version (2 bytes, little-endian) and a checksum (8 bytes).
+fn payload_version(payload: &[u8]) -> u16 {
+    payload.last_chunk::<10>().map_or(0, |end| u16::from_le_bytes([end[0], end[1]]))
+}

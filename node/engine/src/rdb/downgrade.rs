@@ -1,0 +1,39 @@
+//! Converts a `DUMP` payload for a server that does not know its format.
+
+use alloc::vec::Vec;
+
+use super::{RdbError, dump_for_all, kind, restore, type_of};
+use crate::keyspace::{Content, Entry, KeyHasher, Rebuild, ValueRef};
+
+/// A value in the format of Redis 7.0, and what that format cannot hold.
+#[derive(Debug)]
+pub struct Downgraded {
+    /// The payload for `RESTORE`.
+    pub payload: Vec<u8>,
+    /// Hash fields with their deadlines, in milliseconds since the Unix epoch.
+    pub deadlines: Vec<(Vec<u8>, u64)>,
+    /// The value is a stream whose records for idempotent producers were left out.
+    pub had_producers: bool,
+}
+
+/// Converts a payload to the format of Redis 7.0.
+///
+/// # Errors
+/// If the payload is invalid, or [`RdbError::Unsupported`] if the conversion would lose data.
+pub fn downgrade(payload: &[u8]) -> Result<Downgraded, RdbError> {
+    let loaded = restore(payload, &Rebuild::new(&KeyHasher::new([0; 16])))?;
+    let entry = Entry::new(b"", Content::Owned(loaded.value), None);
+    let had_producers = match entry.value() {
+        ValueRef::Set(set) if set.earliest_ms().is_some() => {
+            return Err(RdbError::Unsupported("a set whose members expire"));
+        }
+        ValueRef::Stream(_) if type_of(&entry) == kind::STREAM_OF_8_8 => {
+            return Err(RdbError::Unsupported("a stream with entries released by XNACK"));
+        }
+        ValueRef::Stream(stream) => stream.producers().is_some(),
+        _ => false,
+    };
+    let mut deadlines = Vec::new();
+    let payload = dump_for_all(&entry, &mut deadlines);
+    Ok(Downgraded { payload, deadlines, had_producers })
+}

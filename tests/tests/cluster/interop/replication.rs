@@ -1,0 +1,207 @@
+//! `REPLICAOF`, and the stream that a node sends to Redis replicas.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+
+use quoris_tests::node::Node;
+use quoris_tests::wait;
+use quoris_tests::wire::{Wire, info, say};
+
+use super::files::{copy_aof, rdb_with_skipped_parts};
+use super::servers::{OldCluster, Product, assert_same, ok, seeds, until_info};
+use super::writes::{Writes, assert_coverage};
+
+fn follow(master: SocketAddr) -> Node {
+    let node = Node::start(&[]);
+    ok(node.address(), "DBSIZE");
+    ok(node.address(), &format!("REPLICAOF 127.0.0.1 {}", master.port()));
+    node
+}
+
+fn until_caught_up(node: &Node, master: SocketAddr) {
+    let end: u64 = info(master, "master_repl_offset").unwrap();
+    wait::until("the node has caught up", || {
+        let problem = info::<String>(node.address(), "quoris_master_link_problem");
+        assert!(!node.log().contains("cannot be followed"), "{problem:?}");
+        let is_up = info::<String>(node.address(), "master_link_status")? == "up";
+        (is_up && info::<u64>(node.address(), "slave_repl_offset")? >= end).then_some(())
+    });
+}
+
+fn every_write_arrives_by_replication_and_by_aof(product: Product) {
+    for seed in seeds() {
+        let [preamble, timestamps] = [seed, seed / 2].map(|it| ["no", "yes"][it as usize % 2]);
+        let master = product.start(&[
+            "--appendonly",
+            "yes",
+            "--appendfsync",
+            "no",
+            "--aof-use-rdb-preamble",
+            preamble,
+            "--aof-timestamp-enabled",
+            timestamps,
+        ]);
+        let (master, mut writes) = (master.address(), Writes::new(seed));
+        writes.round(master, "rdb", false);
+        let mut node = follow(master);
+        until_caught_up(&node, master);
+        assert_same(&[master], &[node.address()]);
+        writes.round(master, "stream", true);
+        assert_coverage(master);
+        until_caught_up(&node, master);
+        assert_same(&[master], &[node.address()]);
+        assert_same(&[master], &[copy_aof(master).address()]);
+
+        ok(master, "BGREWRITEAOF");
+        ok(master, "CLIENT KILL TYPE replica");
+        writes.round(master, "resumed", false);
+        until_caught_up(&node, master);
+        assert_same(&[master], &[copy_aof(master).address()]);
+        node.kill();
+        node.restart();
+        assert_same(&[master], &[node.address()]);
+    }
+}
+
+#[test]
+fn every_write_of_redis_arrives_by_replication_and_by_aof() {
+    every_write_arrives_by_replication_and_by_aof(Product::Redis8);
+}
+
+#[test]
+fn every_write_of_valkey_arrives_by_replication_and_by_aof() {
+    every_write_arrives_by_replication_and_by_aof(Product::Valkey9);
+}
+
+#[test]
+fn pfcount_does_not_stop_replication() {
+    let master = Product::Redis7.start(&["--appendonly", "yes"]);
+    let (master, node) = (master.address(), follow(master.address()));
+    until_caught_up(&node, master);
+    for line in ["PFADD k a", "PFCOUNT k", "SET after 1"] {
+        ok(master, line);
+    }
+    until_caught_up(&node, master);
+    assert_same(&[master], &[node.address()]);
+    assert_same(&[master], &[copy_aof(master).address()]);
+}
+
+/// A master that has sent `file` and `stream`, whatever it was asked.
+fn scripted_master(file: &[u8], stream: &[&str]) -> (Node, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let node = follow(listener.local_addr().unwrap());
+    let (mut master, _) = listener.accept().unwrap();
+    write!(master, "+OK\r\n+OK\r\n+FULLRESYNC a 0\r\n${}\r\n", file.len()).unwrap();
+    master.write_all(&[file, &super::files::aof(stream)].concat()).unwrap();
+    (node, master)
+}
+
+/// The master has extended the deadlines in time, but its file and its stream arrive long after them.
+#[test]
+fn keys_and_fields_never_expire_on_the_replicas_clock() {
+    let past = [&b"\xfc"[..], &1_000_000_u64.to_le_bytes()].concat();
+    let file = [&b"REDIS0011\xfe\0"[..], &past, b"\0\x05saved\x01v\xff\0\0\0\0\0\0\0\0"].concat();
+    let stream = [
+        "PEXPIREAT saved 9999999999999",
+        "SET written 1 PXAT 1000000",
+        "INCR written",
+        "PERSIST written",
+        "HSETEX hash PXAT 1000000 FIELDS 1 f 1",
+        "HINCRBY hash f 1",
+        "HPERSIST hash FIELDS 1 f",
+        "SET last 1",
+    ];
+    let (mut node, _master) = scripted_master(&file, &stream);
+    wait::until("all has arrived", || (say(node.address(), "GET last") == "1").then_some(()));
+    for _ in 0..2 {
+        let values = ["GET saved", "GET written", "HGET hash f"].map(|it| say(node.address(), it));
+        assert_eq!(values, ["v", "2", "2"]);
+        node.kill();
+        node.restart();
+    }
+}
+
+#[test]
+fn a_masters_file_may_have_parts_that_are_skipped() {
+    let (node, _master) = scripted_master(&rdb_with_skipped_parts(), &[]);
+    until_info(node.address(), "master_link_status:up");
+    assert_eq!(["DBSIZE", "GET k"].map(|line| say(node.address(), line)), ["1", "v"]);
+    assert!(node.log().contains("auxiliary data of module ReJSON-RL"), "{}", node.log());
+}
+
+#[test]
+fn the_link_goes_down_with_the_reason() {
+    let empty = b"REDIS0011\xff\0\0\0\0\0\0\0\0";
+    let cases: [(&[u8], &[&str], &str); 3] = [
+        (b"REDIS0011\xfe\0\0\x01k\x01v\xff\x01\0\0\0\0\0\0\0", &[], "checksum"),
+        (empty, &["SET a x", "INCR a", "SET b 1"], "INCR a failed: ERR value is not an integer"),
+        (empty, &["ARSET k 0 v", "SET b 1"], "ARSET"),
+    ];
+    for (file, stream, reason) in cases {
+        let (node, _master) = scripted_master(file, stream);
+        until_info(node.address(), reason);
+        until_info(node.address(), "master_link_status:down");
+        assert_eq!(say(node.address(), "EXISTS b k"), "0");
+    }
+}
+
+/// A replica relays its master's stream without a `SELECT` of its own.
+#[test]
+fn a_chained_replica_starts_in_the_selected_database() {
+    let master = Product::Redis7.start(&[]);
+    let port = master.address().port().to_string();
+    let middle = Product::Redis7.start(&["--replicaof", "127.0.0.1", &port]);
+    until_info(middle.address(), "master_link_status:up");
+    let mut client = Wire::connect(master.address()).unwrap();
+    for words in [&["SELECT", "2"][..], &["SET", "before", "1"], &["WAIT", "1", "0"]] {
+        client.call(words).unwrap();
+    }
+    let node = follow(middle.address());
+    until_caught_up(&node, master.address());
+    client.call(&["SET", "after", "1"]).unwrap();
+    until_caught_up(&node, master.address());
+    assert_same(&[master.address()], &[node.address()]);
+}
+
+#[test]
+fn a_cluster_master_is_followed_while_slots_come_and_go() {
+    for product in [Product::Redis8, Product::Valkey9] {
+        let old = OldCluster::start(product, 2);
+        let nodes = [0, 1].map(|at| follow(old.at(at)));
+        (0..2).for_each(|at| until_caught_up(&nodes[at], old.at(at)));
+        for line in ["SET moved 1", "SET flushed 1", "SET kept 1"] {
+            ok(old.at(0), line);
+        }
+        old.migrate_atomically("moved", 0, 1);
+        say(old.at(0), &format!("CLUSTER FLUSHSLOT {}", old.slot_of("flushed")));
+        for (at, node) in nodes.iter().enumerate() {
+            wait::until("the node has the master's keys", || {
+                until_caught_up(node, old.at(at));
+                (say(node.address(), "DBSIZE") == say(old.at(at), "DBSIZE")).then_some(())
+            });
+            assert_same(&[old.at(at)], &[node.address()]);
+        }
+    }
+}
+
+#[test]
+fn the_stream_for_redis_replicas_has_the_form_that_redis_sends() {
+    let (node, redis) = (Node::start(&[]), Product::Redis8.start(&["--repl-diskless-sync", "no"]));
+    let streams = [node.address(), redis.address()].map(|server| {
+        let mut replica = BufReader::new(TcpStream::connect(server).unwrap());
+        replica.get_mut().write_all(b"SYNC\r\n").unwrap();
+        let mut lines = (&mut replica).lines().map(Result::unwrap);
+        let length = lines.find_map(|line| line.strip_prefix('$')?.parse().ok()).unwrap();
+        replica.read_exact(&mut vec![0; length]).unwrap();
+        let mut client = Wire::connect(server).unwrap();
+        let commands = "MULTI; SELECT 2; RPUSH l 1 2 3 4; ZADD z 1 a 2 b 3 c; EXEC; LMPOP 2 none l LEFT; \
+                        BLMPOP 0 1 l RIGHT COUNT 9; ZMPOP 1 z MAX; HELLO 3; BZMPOP 0 1 z MIN COUNT 9; SET end 1";
+        for command in commands.split("; ") {
+            client.call(&command.split(' ').collect::<Vec<_>>()).unwrap();
+        }
+        let words = replica.lines().map(|line| line.unwrap().to_lowercase());
+        let words = words.filter(|word| !word.starts_with(['*', '$']) && word != "ping");
+        words.take_while(|word| word != "end").collect::<Vec<_>>().join(" ")
+    });
+    assert_eq!(streams[0], streams[1]);
+}

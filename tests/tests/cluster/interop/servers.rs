@@ -1,0 +1,369 @@
+//! Starts the servers, sends commands to whichever one owns a key, and compares their data.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+
+use quoris_resp::Reply;
+use quoris_tests::oracle::Redis;
+use quoris_tests::ports::free_port;
+use quoris_tests::tool::run;
+use quoris_tests::wire::{Wire, ask, info, say, text};
+use quoris_tests::{binaries, wait};
+use tempfile::TempDir;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Product {
+    Redis7,
+    Redis8,
+    Valkey9,
+}
+
+impl Product {
+    pub fn start(self, arguments: &[&str]) -> Redis {
+        let arguments = [&["--repl-diskless-sync-delay", "0"], arguments].concat();
+        let server = match self {
+            Product::Redis7 => Some(Redis::start(&arguments)),
+            Product::Redis8 => Redis::start_newest(&arguments),
+            Product::Valkey9 => Redis::start_valkey(&arguments),
+        };
+        server.expect("the server is installed: run make tools")
+    }
+}
+
+/// The seeds of a generative test: `SEEDS` of them (default 1), starting at `FROM`.
+pub fn seeds() -> impl Iterator<Item = u64> {
+    let number = |name| std::env::var(name).map_or(1, |it| it.parse::<u64>().expect("a number"));
+    (number("FROM")..number("FROM") + number("SEEDS")).inspect(|seed| eprintln!("seed {seed}"))
+}
+
+/// Sends a command that must succeed.
+pub fn ok(server: SocketAddr, line: &str) -> Reply {
+    let reply = ask(server, line).unwrap();
+    assert_eq!(reply.as_error(), None, "{line}");
+    reply
+}
+
+pub fn until_info(server: SocketAddr, part: &str) {
+    let found = wait::found(|| say(server, "INFO").contains(part).then_some(()));
+    assert!(found.is_some(), "no {part:?} in {}", say(server, "INFO"));
+}
+
+/// The working directory of a Redis.
+pub fn dir_of(server: SocketAddr) -> PathBuf {
+    text(&items(&ok(server, "CONFIG GET dir"))[1]).into()
+}
+
+pub fn items(reply: &Reply) -> &[Reply] {
+    reply.as_slice().unwrap_or_else(|| panic!("not an array: {reply:?}"))
+}
+
+/// A client that follows redirects.
+pub struct Client {
+    server: SocketAddr,
+    wire: Wire,
+}
+
+impl Client {
+    pub fn new(server: SocketAddr) -> Client {
+        Client { server, wire: Wire::connect(server).unwrap() }
+    }
+
+    pub fn server(&self) -> SocketAddr {
+        self.server
+    }
+
+    pub fn call(&mut self, words: &[&str]) -> Reply {
+        wait::until("a server owns the key", || {
+            let reply = self.wire.call(words).unwrap();
+            match reply.as_error().unwrap_or_default().split(' ').collect::<Vec<_>>()[..] {
+                ["MOVED", _, owner] => *self = Client::new(owner.parse().unwrap()),
+                ["CLUSTERDOWN" | "TRYAGAIN" | "LOADING", ..] => {}
+                _ => return Some(reply),
+            }
+            None
+        })
+    }
+
+    pub fn send_raw(&mut self, request: &[u8]) -> Reply {
+        self.wire.send(request).unwrap();
+        self.wire.reply().unwrap()
+    }
+}
+
+/// Everything that a client can read from the masters among `servers`, by database and key.
+fn contents(servers: &[SocketAddr]) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    for server in servers {
+        let is_following = info::<String>(*server, "role").is_some_and(|role| role == "slave");
+        if is_following && servers.len() > 1 {
+            continue;
+        }
+        let mut wire = Wire::connect(*server).unwrap();
+        let mut call = |words: &[&str]| wire.call(words).unwrap();
+        for library in items(&call(&["FUNCTION", "LIST", "WITHCODE"])) {
+            let fields = items(library);
+            found.insert(format!("library {}", text(&fields[1])), text(fields.last().unwrap()));
+        }
+        for db in ["0", "1", "2"] {
+            if call(&["SELECT", db]).as_error().is_some() {
+                continue;
+            }
+            for key in items(&call(&["KEYS", "*"])).iter().map(text) {
+                if let Some(value) = value(&mut call, &key) {
+                    let expiry = text(&call(&["PEXPIRETIME", &key]));
+                    found.insert(format!("{db} {key}"), format!("{value}, expires {expiry}"));
+                }
+            }
+        }
+    }
+    found
+}
+
+/// `None` if the key has expired or belongs to another server.
+fn value(call: &mut impl FnMut(&[&str]) -> Reply, key: &str) -> Option<String> {
+    let mut parts: Vec<String>;
+    match text(&call(&["TYPE", key])).as_str() {
+        "string" => return Some(call(&["GET", key]).as_bytes()?.escape_ascii().to_string()),
+        "list" => return Some(show(&call(&["LRANGE", key, "0", "-1"]))),
+        "set" => parts = call(&["SMEMBERS", key]).as_slice()?.iter().map(text).collect(),
+        "zset" => {
+            let pairs = call(&["ZRANGE", key, "0", "-1", "WITHSCORES"]);
+            let pair = |it: &[Reply]| format!("{} {:?}", text(&it[0]), text(&it[1]).parse::<f64>());
+            parts = pairs.as_slice()?.chunks(2).map(pair).collect();
+        }
+        "hash" => {
+            parts = Vec::new();
+            for pair in call(&["HGETALL", key]).as_slice()?.chunks(2) {
+                let expiry = call(&["HPEXPIRETIME", key, "FIELDS", "1", &text(&pair[0])]);
+                let expiry = expiry.as_slice().map_or("-1".to_owned(), |it| text(&it[0]));
+                parts.push(format!("{}={} expires {expiry}", text(&pair[0]), text(&pair[1])));
+            }
+        }
+        "stream" => return Some(stream(&call(&["XINFO", "STREAM", key, "FULL", "COUNT", "0"]))),
+        _ => return None,
+    }
+    parts.sort_unstable();
+    Some(format!("{parts:?}"))
+}
+
+/// The fields of `XINFO STREAM FULL` that every release reports and replicates.
+fn stream(info: &Reply) -> String {
+    let pick = |map: &Reply, names: &[&str]| {
+        let pairs = map.as_slice().unwrap_or_default().chunks(2);
+        let pairs = pairs.filter(|pair| names.contains(&text(&pair[0]).as_str()));
+        pairs.map(|pair| pair[1].clone()).collect::<Vec<_>>()
+    };
+    let names = ["last-generated-id", "max-deleted-entry-id", "entries-added", "entries"];
+    let mut parts = pick(info, &names);
+    for group in pick(info, &["groups"]).iter().flat_map(items) {
+        parts.extend(pick(group, &["name", "last-delivered-id", "pending"]));
+        let consumers = pick(group, &["consumers"]);
+        parts.extend(consumers.iter().flat_map(items).flat_map(|it| pick(it, &["name"])));
+    }
+    show(&Reply::Array(parts))
+}
+
+fn show(reply: &Reply) -> String {
+    let list =
+        |items: &[Reply]| format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" "));
+    reply.as_slice().map_or_else(|| text(reply), list)
+}
+
+fn difference(original: &[SocketAddr], copy: &[SocketAddr]) -> Vec<String> {
+    let (original, copy) = (contents(original), contents(copy));
+    let keys = original.keys().chain(copy.keys().filter(|key| !original.contains_key(*key)));
+    let keys = keys.filter(|key| original.get(*key) != copy.get(*key));
+    keys.map(|key| format!("{key}: {:?} became {:?}", original.get(key), copy.get(key))).collect()
+}
+
+#[track_caller]
+pub fn assert_same(original: &[SocketAddr], copy: &[SocketAddr]) {
+    assert_eq!(difference(original, copy).join("\n"), "");
+}
+
+/// A `cluster-cli` that runs in the background.
+pub struct Tool {
+    process: Child,
+    dir: TempDir,
+}
+
+impl Tool {
+    pub fn start(command: &str, from: SocketAddr, to: SocketAddr, options: &[&str]) -> Tool {
+        let dir = TempDir::new().unwrap();
+        let output = File::create(dir.path().join("output")).unwrap();
+        let mut tool = Command::new(binaries::cli());
+        tool.args([command, &from.to_string(), &to.to_string()]).args(options);
+        tool.stdout(output.try_clone().unwrap()).stderr(output);
+        Tool { process: tool.spawn().unwrap(), dir }
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.dir.path().join("output")).unwrap()
+    }
+
+    /// Waits until the first copy is complete.
+    pub fn until_following(&mut self) {
+        wait::until("the tool follows", || {
+            assert!(self.process.try_wait().unwrap().is_none(), "{}", self.output());
+            self.output().contains("following").then_some(())
+        });
+    }
+
+    /// Presses Ctrl-C.
+    pub fn interrupt(self) -> (Option<i32>, String) {
+        run("kill", &["-INT", &self.process.id().to_string()], "");
+        self.finish()
+    }
+
+    /// Waits for the exit code and the output.
+    pub fn finish(mut self) -> (Option<i32>, String) {
+        let status = wait::found(|| self.process.try_wait().unwrap());
+        (
+            status.unwrap_or_else(|| panic!("it does not end: {}", self.output())).code(),
+            self.output(),
+        )
+    }
+}
+
+impl Drop for Tool {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[track_caller]
+pub fn assert_success((code, output): (Option<i32>, String)) {
+    assert_eq!(code, Some(0), "{output}");
+}
+
+#[track_caller]
+pub fn assert_failure((code, output): (Option<i32>, String), mention: &str) {
+    assert!(code.is_some_and(|code| code != 0) && output.contains(mention), "{code:?}: {output}");
+}
+
+/// A Redis or Valkey cluster. At first, node 0 owns all slots and the others are masters without slots.
+pub struct OldCluster {
+    product: Product,
+    pub nodes: Vec<Redis>,
+}
+
+impl OldCluster {
+    pub fn start(product: Product, count: usize) -> OldCluster {
+        let mut cluster = OldCluster { product, nodes: Vec::new() };
+        for _ in 0..count {
+            cluster.add_node();
+        }
+        cluster.until_settled();
+        cluster
+    }
+
+    pub fn add_node(&mut self) {
+        let bus_port = free_port().to_string();
+        let node = self.product.start(&[
+            "--cluster-enabled",
+            "yes",
+            "--cluster-port",
+            &bus_port,
+            "--cluster-allow-replica-migration",
+            "no",
+            "--cluster-announce-ip",
+            "127.0.0.1",
+        ]);
+        let port = node.address().port();
+        for other in &self.nodes {
+            ok(other.address(), &format!("CLUSTER MEET 127.0.0.1 {port} {bus_port}"));
+        }
+        if self.nodes.is_empty() {
+            ok(node.address(), "CLUSTER ADDSLOTSRANGE 0 16383");
+        }
+        self.nodes.push(node);
+    }
+
+    pub fn at(&self, node: usize) -> SocketAddr {
+        self.nodes[node].address()
+    }
+
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().map(Redis::address).collect()
+    }
+
+    fn id(&self, node: usize) -> String {
+        say(self.at(node), "CLUSTER MYID")
+    }
+
+    /// Waits until all nodes know each other and agree on the masters.
+    pub fn until_settled(&self) {
+        let ids: Vec<String> = (0..self.nodes.len()).map(|node| self.id(node)).collect();
+        let masters = |node| {
+            let ranges = ok(node, "CLUSTER SLOTS");
+            items(&ranges).iter().map(|it| show(&Reply::Array(items(it)[..3].to_vec()))).collect()
+        };
+        wait::until("the nodes agree", || {
+            let first: Vec<String> = masters(self.at(0));
+            let agrees = |node: SocketAddr| {
+                let nodes = say(node, "CLUSTER NODES");
+                say(node, "CLUSTER INFO").contains("cluster_state:ok")
+                    && ids.iter().all(|id| nodes.contains(id))
+                    && masters(node) == first
+            };
+            self.addresses().into_iter().all(agrees).then_some(())
+        });
+    }
+
+    pub fn slot_of(&self, key: &str) -> String {
+        say(self.at(0), &format!("CLUSTER KEYSLOT {key}"))
+    }
+
+    /// Moves the keys of a slot with `MIGRATE`, and leaves the slot open.
+    pub fn begin_migration(&self, slot: &str, from: usize, to: usize) {
+        ok(self.at(to), &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.id(from)));
+        ok(self.at(from), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.id(to)));
+        let port = self.at(to).port();
+        for key in items(&ok(self.at(from), &format!("CLUSTER GETKEYSINSLOT {slot} 100000"))) {
+            ok(self.at(from), &format!("MIGRATE 127.0.0.1 {port} {} 0 30000", text(key)));
+        }
+    }
+
+    pub fn end_migration(&self, slot: &str, from: usize, to: usize) {
+        for node in [to, from] {
+            ok(self.at(node), &format!("CLUSTER SETSLOT {slot} NODE {}", self.id(to)));
+        }
+        self.until_settled();
+    }
+
+    /// Moves the slot of `key` with the product's atomic migration.
+    pub fn migrate_atomically(&self, key: &str, from: usize, to: usize) {
+        let slot = self.slot_of(key);
+        if self.product == Product::Valkey9 {
+            let target = self.id(to);
+            ok(
+                self.at(from),
+                &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}"),
+            );
+        } else {
+            ok(self.at(to), &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"));
+        }
+        wait::until("the slot has moved", || {
+            ask(self.at(to), &format!("EXISTS {key}")).ok()?.as_integer()
+        });
+        self.until_settled();
+    }
+
+    /// Makes a master without slots the replica of another, and then promotes it.
+    pub fn fail_over(&self, master: usize, replica: usize) {
+        ok(self.at(replica), &format!("CLUSTER REPLICATE {}", self.id(master)));
+        until_info(self.at(replica), "master_link_status:up");
+        wait::until("the replica has caught up", || {
+            let offsets =
+                [master, replica].map(|it| info::<u64>(self.at(it), "master_repl_offset"));
+            (offsets[0] == offsets[1]).then_some(())
+        });
+        ok(self.at(replica), "CLUSTER FAILOVER TAKEOVER");
+        until_info(self.at(master), "role:slave");
+        self.until_settled();
+    }
+}
