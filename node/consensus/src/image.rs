@@ -103,6 +103,22 @@ pub trait Load: Any + Send {
     fn take(&mut self, bytes: &[u8]) -> anyhow::Result<()>;
 }
 
+/// Verifies that an image would load, piece by piece, on the thread that writes it. An image that fails
+/// is discarded, so the log is not purged behind it.
+pub trait Check: Send {
+    /// The next piece. A record that spans pieces ends with a piece.
+    ///
+    /// # Errors
+    /// The error that loading the image would give.
+    fn take(&mut self, piece: &[u8], is_inside_record: bool) -> anyhow::Result<()>;
+
+    /// There are no more pieces.
+    ///
+    /// # Errors
+    /// As [`Check::take`].
+    fn finish(self: Box<Self>) -> anyhow::Result<()>;
+}
+
 /// For states that are small: the whole image in memory.
 #[derive(Debug, Default)]
 pub struct Whole(pub Vec<u8>);
@@ -138,7 +154,11 @@ impl ImageStore {
     }
 
     /// Begins to write an image.
-    pub(crate) fn begin(&self, meta: &SnapshotMeta) -> io::Result<ImageWriter> {
+    pub(crate) fn begin(
+        &self,
+        meta: &SnapshotMeta,
+        check: Option<Box<dyn Check>>,
+    ) -> io::Result<ImageWriter> {
         let Self::Files { snapshots, group, offload } = self else {
             return Ok(ImageWriter::Bytes(Vec::new()));
         };
@@ -149,7 +169,7 @@ impl ImageStore {
             term: last.leader_id.term,
             membership: codec::stored_membership_to_bytes(&meta.last_membership).into(),
         };
-        let writer = snapshots.begin(&meta)?;
+        let writer = CheckedWriter { file: snapshots.begin(&meta)?, check };
         if *offload == Offload::Inline {
             let (writer, snapshots) = (Box::new(writer), snapshots.clone());
             return Ok(ImageWriter::Inline { writer, snapshots });
@@ -238,26 +258,30 @@ impl ImageStore {
 /// An image on its way into the store.
 pub(crate) enum ImageWriter {
     Bytes(Vec<u8>),
-    Inline { writer: Box<SnapshotWriter>, snapshots: Snapshots },
+    Inline { writer: Box<CheckedWriter>, snapshots: Snapshots },
     Thread { pieces: mpsc::Sender<Piece>, written: JoinHandle<io::Result<SnapshotFile>> },
 }
 
 pub(crate) enum Piece {
-    Bytes(Vec<u8>),
+    Bytes { bytes: Vec<u8>, is_inside_record: bool },
     End,
 }
 
 impl ImageWriter {
     /// Appends a piece, which is taken out of `piece`. Waits if the disk is behind.
-    pub(crate) async fn write(&mut self, piece: &mut Vec<u8>) -> io::Result<()> {
+    pub(crate) async fn write(
+        &mut self,
+        piece: &mut Vec<u8>,
+        is_inside_record: bool,
+    ) -> io::Result<()> {
         match self {
             Self::Bytes(bytes) => bytes.append(piece),
             Self::Inline { writer, .. } => {
-                writer.write(piece)?;
+                writer.write(piece, is_inside_record)?;
                 piece.clear();
             }
             Self::Thread { pieces, written } => {
-                let piece = Piece::Bytes(std::mem::take(piece));
+                let piece = Piece::Bytes { bytes: std::mem::take(piece), is_inside_record };
                 if pieces.send(piece).await.is_err() {
                     // The thread has ended early, which it does only if it has failed.
                     return Err(written.await?.err().unwrap_or_else(stopped));
@@ -287,16 +311,22 @@ fn stopped() -> io::Error {
 
 /// Writes what comes until the end is announced. If it never is, the image is wanted no more.
 fn write_all(
-    mut writer: SnapshotWriter,
+    mut writer: CheckedWriter,
     snapshots: &Snapshots,
     mut waiting: mpsc::Receiver<Piece>,
 ) -> io::Result<SnapshotFile> {
     loop {
         match waiting.blocking_recv() {
-            Some(Piece::Bytes(bytes)) => writer.write(&bytes)?,
+            Some(Piece::Bytes { bytes, is_inside_record }) => {
+                if let Err(error) = writer.write(&bytes, is_inside_record) {
+                    // A failed write may have removed the file already.
+                    let _ = writer.file.abandon();
+                    return Err(error);
+                }
+            }
             Some(Piece::End) => break,
             None => {
-                writer.abandon()?;
+                writer.file.abandon()?;
                 return Err(stopped());
             }
         }
@@ -304,8 +334,31 @@ fn write_all(
     finish(writer, snapshots)
 }
 
-fn finish(writer: SnapshotWriter, snapshots: &Snapshots) -> io::Result<SnapshotFile> {
-    let file = writer.finish()?;
+/// A snapshot file that is being written, and its verification.
+pub(crate) struct CheckedWriter {
+    file: SnapshotWriter,
+    check: Option<Box<dyn Check>>,
+}
+
+impl CheckedWriter {
+    fn write(&mut self, piece: &[u8], is_inside_record: bool) -> io::Result<()> {
+        if let Some(check) = &mut self.check {
+            check.take(piece, is_inside_record).map_err(|error| unloadable(&error))?;
+        }
+        Ok(self.file.write(piece)?)
+    }
+}
+
+fn unloadable(error: &anyhow::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot would not load: {error:#}"))
+}
+
+fn finish(writer: CheckedWriter, snapshots: &Snapshots) -> io::Result<SnapshotFile> {
+    if let Some(Err(error)) = writer.check.map(Check::finish) {
+        writer.file.abandon()?;
+        return Err(unloadable(&error));
+    }
+    let file = writer.file.finish()?;
     snapshots.prune(FILES_KEPT)?;
     Ok(file)
 }

@@ -148,7 +148,7 @@ pub use group::{
     Standing, Step, Wanted,
 };
 pub use growth::Sizes;
-pub use image::{Load, Whole};
+pub use image::{Check, Load, Whole};
 pub use machine::{Machine, Progress};
 pub use network::peers::Peers;
 pub use outcome::{Outcome, Outcomes};

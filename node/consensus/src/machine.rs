@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll};
 
-use crate::image::Load;
+use crate::image::{Check, Load};
 use crate::recovery::Recovery;
 use crate::types::{Committed, LogPosition};
 
@@ -71,6 +71,16 @@ pub trait Machine: 'static {
     fn continue_image(&mut self, out: &mut Vec<u8>) -> Progress {
         let _ = out;
         Progress::Replaced
+    }
+
+    /// Whether the bytes of the image so far end in the middle of a record.
+    fn is_inside_record(&self) -> bool {
+        false
+    }
+
+    /// Verifies the next image before it replaces the log; `None` if this machine has no check.
+    fn check(&self) -> Option<Box<dyn Check>> {
+        None
     }
 
     /// An empty vessel for an image.

@@ -350,13 +350,18 @@ async fn write(state: &State) -> Result<Snapshot, Setback> {
         last_membership: state.membership.borrow().clone(),
     };
     let last = meta.last_log_id.expect("something has been applied");
-    let mut writer = state.images.begin(&meta).map_err(Setback::Failed)?;
+    let check = state.machine.borrow().check();
+    let mut writer = state.images.begin(&meta, check).map_err(Setback::Failed)?;
+    let mut is_record_split = false;
     loop {
+        let is_inside_record = state.machine.borrow().is_inside_record();
+        let ends_split_record = is_record_split && !is_inside_record;
         match progress {
-            Progress::More if piece.len() < PIECE_BYTES => {}
+            Progress::More if piece.len() < PIECE_BYTES && !ends_split_record => {}
             Progress::More | Progress::Complete => {
                 state.saving.written(piece.len());
-                writer.write(&mut piece).await.map_err(Setback::Failed)?;
+                writer.write(&mut piece, is_inside_record).await.map_err(Setback::Failed)?;
+                is_record_split = is_inside_record;
                 // Whoever waits for the node's thread, or for a processor, comes first.
                 tokio::time::sleep(BREATH).await;
             }

@@ -317,6 +317,15 @@ impl CommandTable {
         Ok((id, found))
     }
 
+    /// Whether the key specifications of a request cover `word`. ACL and slot checks see only those
+    /// words, so a handler must not access any other as a key. Internal commands are exempt.
+    pub(crate) fn declares_key(&self, args: &Args<'_>, word: usize) -> bool {
+        let Ok((_, command)) = self.check(args) else { return false };
+        let specs = command.spec.key_specs.iter().flatten();
+        let mut located = specs.filter_map(|spec| spec.locate(args.len(), |at| args.get(at)).ok());
+        command.spec.flags.has(Flags::INTERNAL) || located.any(|words| words.contains(word))
+    }
+
     /// The command with this number.
     pub fn get(&self, id: CommandId) -> &'static Command {
         self.commands[id.0 as usize]

@@ -138,6 +138,12 @@ pub struct Effects {
     pub told: Told,
     /// The command at which a [replay](crate::REPLAY) has stopped, and its error.
     pub replay_error: Option<String>,
+    /// Bytes that it charged to its budget; see [`crate::growth`].
+    pub charged: u64,
+    /// The shard's running total of charged bytes before the entry.
+    pub(crate) charged_before: u64,
+    /// Bytes left in its budget, if it has one.
+    pub(crate) budget: Option<u64>,
     pub(crate) notes: Notes,
     /// The keys that the command that ran last has read, if it is a script.
     pub(crate) script_reads: Vec<Vec<u8>>,

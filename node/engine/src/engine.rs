@@ -14,7 +14,8 @@ use crate::command::{Args, Command, CommandTable, Prepared, Run, find_subcommand
 use crate::commands::FAMILIES;
 use crate::context::{Lookups, ReadCx, WriteCx};
 use crate::effects::{Effects, Interests};
-use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, WRONG_TYPE};
+use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
+use crate::growth::{REPEATED_WORDS_MIN, check_repeated_sources};
 use crate::keyspace::{DefragPlace, Entry, Garbage, Key, KeyHasher, Keyspace, ValueRef};
 use crate::propagation::{self, Feed, Told};
 use crate::rng::Rng;
@@ -51,6 +52,8 @@ pub struct Engine {
     pub(crate) keyspace: Keyspace,
     pub(crate) settings: Settings,
     pub(crate) last_stamp: Stamp,
+    /// See [`Engine::charged_bytes`].
+    pub(crate) charged_bytes: u64,
     pub(crate) scripting: Scripting,
     table: CommandTable,
     pub(crate) lookups: Lookups,
@@ -71,6 +74,7 @@ impl Engine {
             keyspace: Keyspace::new(settings.databases, KeyHasher::new(seeds.hash)),
             settings,
             last_stamp: Stamp::default(),
+            charged_bytes: 0,
             scripting: Scripting::default(),
             table: CommandTable::new(FAMILIES),
             lookups: Lookups::default(),
@@ -164,6 +168,11 @@ impl Engine {
         if let Err(refusal) = self.keyspace.slots().check(command, &args) {
             return answer(Err(refusal), mark, reply);
         }
+        if args.len() > REPEATED_WORDS_MIN
+            && let Err(refusal) = check_repeated_sources(&self.keyspace, at.db, command, &args)
+        {
+            return answer(Err(refusal), mark, reply);
+        }
         let cx = ReadCx {
             keyspace: &self.keyspace,
             settings: &self.settings,
@@ -180,7 +189,8 @@ impl Engine {
         let Run::Read(handler) = command.run else {
             unreachable!("only reading commands are routed here");
         };
-        answer(handler(&cx, args, reply), mark, reply)
+        let outcome = handler(&cx, args, reply);
+        answer(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { outcome }, mark, reply)
     }
 
     /// Forgets the scripts that were brought to this node only: it begins to lead its shard, whose
@@ -238,6 +248,7 @@ impl Engine {
         }
         let effects = Effects {
             told: Told::to(self.feed.as_ref(), stamp.engine_version),
+            charged_before: self.charged_bytes,
             ..Effects::default()
         };
         self.resume(Suspended { rng: Rng::new(stamp.seed), effects, interests })
@@ -449,6 +460,7 @@ impl Applying<'_> {
 
     /// Closes the entry.
     pub fn finish(mut self) -> Effects {
+        self.engine.charged_bytes += self.effects.charged;
         self.effects.garbage = self.engine.keyspace.take_garbage();
         let head = (self.engine.term, self.engine.last_stamp.seed);
         self.effects.told.advance(&mut self.engine.feed, head);

@@ -123,6 +123,8 @@ errors! {
     TIMEOUT_OUT_OF_RANGE = "ERR timeout is out of range";
     /// There is no room for more, and nothing may make room.
     OUT_OF_MEMORY = "OOM command not allowed when used memory > 'maxmemory'.";
+    /// The reply to a read does not fit in the memory that the process has left.
+    REPLY_TOO_LARGE = "OOM the reply exceeds the memory available to this node";
     /// A slot is on its way from one shard to another.
     SLOT_MOVES = "TRYAGAIN The slot is moving to another shard";
     /// A scan cursor that is not a number.

@@ -42,6 +42,7 @@ pub mod error;
 mod eviction;
 mod expiry;
 pub mod functions;
+pub mod growth;
 pub mod inspect;
 pub mod keyspace;
 mod payload;

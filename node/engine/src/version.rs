@@ -45,6 +45,9 @@ pub const REDIS_REPLAY: u32 = 7;
 
 /// Commands follow Redis 8.8 and Valkey 9.1 in corners where they did not before, and some are new.
 pub const FAITHFUL: u32 = 6;
+/// Entries can carry an allocation budget, work on repeated sources is bounded, and `RESTORE` accepts
+/// every stream that commands can produce.
+pub const RESOURCE_LIMITS: u32 = 7;
 
 /// What a client is told that asks for something new too early.
 pub const NOT_YET: CommandError = CommandError::fixed(

@@ -27,7 +27,7 @@ use crate::turn::{Batch, Item, Kind};
 pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effects, Writers) {
     let now = Instant::now();
     let (now_ms, tally) = (gateway.shard.ms_at(now), Tally::new(gateway, now));
-    let mut runner = BatchRunner { gateway, batch, now_ms, tally, exec: None, callers: 0 };
+    let mut runner = BatchRunner { gateway, batch, now_ms, tally, exec: None, internal: 0 };
     let mut engine = gateway.shard.engine.borrow_mut();
     let mut applying = engine.begin(stamp, gateway.shard.interests.get());
     let (mut first, mut writers) = (0, Writers::new());
@@ -40,7 +40,7 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
                 prefetch(gateway, applying.engine(), batch, items);
             }
             let (item, mark) = (&batch.items[at], output.len());
-            runner.act_for(&mut applying, at);
+            runner.run_internal(&mut applying, at);
             if gateway.tracking.is_on() {
                 gateway.tracking.begin_item(applying.effect_count());
             }
@@ -65,8 +65,11 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
                 applying.end_together();
             }
             if output.len() > OUTPUT_PAUSE {
-                gateway.check_output(&share.session, output.len());
+                gateway.check_output(&share.session, &mut output);
             }
+        }
+        if output.len() > OUTPUT_PAUSE {
+            gateway.shard.note_allocation(output.len());
         }
         gateway.output_to(&share.session, output);
         first = end;
@@ -100,8 +103,8 @@ struct BatchRunner<'a> {
     tally: Tally<'a>,
     /// The transaction that is being run.
     exec: Option<Exec<'a>>,
-    /// How many of the batch's callers have had their turn.
-    callers: usize,
+    /// How many of the batch's internal commands have run.
+    internal: usize,
 }
 
 /// What runs while the entry is suspended.
@@ -124,11 +127,11 @@ struct Exec<'a> {
 }
 
 impl<'a> BatchRunner<'a> {
-    /// Says whom the scripts from an item on run for, as the payload does to the other replicas.
+    /// Runs the internal commands that precede an item, as the other replicas do from the payload.
     #[inline]
-    fn act_for(&mut self, applying: &mut Applying<'_>, at: usize) {
+    fn run_internal(&mut self, applying: &mut Applying<'_>, at: usize) {
         while let Some((_, caller)) =
-            self.batch.callers.get(self.callers).filter(|(before, _)| *before as usize == at)
+            self.batch.internal.get(self.internal).filter(|(before, _)| *before as usize == at)
         {
             let (command, args) =
                 (self.gateway.registry.entry(caller.number).command, self.batch.args(caller));
@@ -136,7 +139,7 @@ impl<'a> BatchRunner<'a> {
             let mut reply = Writer::new(&mut said, Protocol::Resp2);
             // It cannot fail, and would do so everywhere.
             let _ = applying.run(0, command, args, &mut reply);
-            self.callers += 1;
+            self.internal += 1;
         }
     }
 
@@ -190,6 +193,7 @@ impl<'a> BatchRunner<'a> {
             Kind::Read if session.ending() == Ending::Now => return None,
             Kind::Read | Kind::Look => {
                 self.tally.before(entry);
+                let mut reply = reply.with_limit(self.gateway.shard.output_bytes_max());
                 applying.read(self.read_at(item, session), entry.command, args, &mut reply)
             }
             Kind::Said => {

@@ -50,7 +50,7 @@ impl Gateway {
         if client.authenticated.get() || self.unauthenticated.may_warn(Instant::now()) {
             warn!(
                 client = client.id,
-                "close a client that occupies {bytes} bytes: maxmemory-clients"
+                bytes, "closing a client over maxmemory-clients or the available memory"
             );
         }
         self.stats.evicted_clients.set(self.stats.evicted_clients.get() + 1);
@@ -60,15 +60,27 @@ impl Gateway {
 
     /// Closes a client if too much has been written for it already, while there is more to come: a short
     /// request can ask for a large value a thousand times.
-    pub(crate) fn check_output(&self, client: &Session, bytes: usize) {
-        if client.ending() == Ending::Now {
-            return;
+    /// The output of a closed client is discarded.
+    pub(crate) fn check_output(&self, client: &Session, output: &mut Vec<u8>) {
+        let bytes = output.len();
+        if client.ending() != Ending::Now {
+            cut_off(self, client, bytes);
         }
-        cut_off(self, client, bytes);
-        let is_over = || self.client_limit().is_some_and(|limit| bytes > limit);
-        if client.ending() != Ending::Now && !client.no_evict.get() && is_over() {
+        let is_over = || {
+            bytes > self.shard.output_bytes_max()
+                || !client.no_evict.get() && self.client_limit().is_some_and(|limit| bytes > limit)
+        };
+        if client.ending() != Ending::Now && is_over() {
             self.evict_client(client, bytes);
         }
+        if client.ending() == Ending::Now {
+            *output = Vec::new();
+        }
+    }
+
+    /// The most bytes of an incomplete request or a queued transaction.
+    pub(crate) fn query_bytes_max(&self) -> usize {
+        self.config.borrow().client_query_buffer_limit().min(self.shard.request_bytes_max())
     }
 
     fn client_limit(&self) -> Option<usize> {

@@ -36,6 +36,10 @@ impl Frontend for Gateway {
         self.observe.process().allocated().saturating_sub(self.passing_bytes() as u64)
     }
 
+    fn available_bytes(&self) -> u64 {
+        self.observe.process().available()
+    }
+
     fn poll_free(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.scripts.poll_free(cx)
     }
@@ -53,6 +57,9 @@ impl Frontend for Gateway {
             return false;
         };
         let (effects, writers) = gateway.traced(&batch, position, || run(gateway, stamp, &batch));
+        if effects.charged > 0 {
+            gateway.shard.grew(effects.charged);
+        }
         perform(gateway, effects, (Some(tag), stamp), &writers);
         for share in &batch.shares {
             share.session.last_write.set(Some(position.index));

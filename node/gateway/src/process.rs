@@ -64,6 +64,12 @@ pub trait Process {
         self.memory().allocated
     }
 
+    /// Bytes that this node can still allocate before the process nears a limit of the operating
+    /// system; `u64::MAX` if none is known.
+    fn available(&self) -> u64 {
+        u64::MAX
+    }
+
     /// How much processor time it has used.
     fn cpu(&self) -> CpuUse {
         CpuUse::default()

@@ -19,6 +19,9 @@ pub enum Protocol {
 pub struct Writer<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
+    /// The size in bytes that `out` may not grow beyond.
+    limit: usize,
+    is_truncated: bool,
 }
 
 /// An aggregate whose length is not known yet; to be given to [`Writer::close_array`] or a sibling.
@@ -31,7 +34,43 @@ pub struct Deferred {
 impl<'a> Writer<'a> {
     /// A writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
-        Writer { out, protocol }
+        Writer { out, protocol, limit: usize::MAX, is_truncated: false }
+    }
+
+    /// Keeps the vector from growing beyond `limit` bytes. Elements that do not fit are dropped, so
+    /// the caller must check [`Writer::is_truncated`] before it sends the reply.
+    #[must_use]
+    pub fn with_limit(mut self, limit: usize) -> Self {
+        self.limit = limit;
+        self
+    }
+
+    /// Whether an element was dropped because of the limit. [`Writer::rewind`] resets it.
+    #[inline]
+    pub fn is_truncated(&self) -> bool {
+        self.is_truncated
+    }
+
+    /// Bytes left before the limit.
+    pub fn remaining(&self) -> usize {
+        self.limit.saturating_sub(self.out.len())
+    }
+
+    /// Ensures capacity for `bytes` more; false if that would exceed the limit.
+    #[inline]
+    fn reserve(&mut self, bytes: usize) -> bool {
+        bytes <= self.out.capacity() - self.out.len() || self.grow(bytes)
+    }
+
+    #[cold]
+    fn grow(&mut self, bytes: usize) -> bool {
+        if bytes > self.remaining() {
+            self.is_truncated = true;
+            return false;
+        }
+        let doubled = self.out.capacity().max(64).min(self.remaining());
+        self.out.reserve_exact(bytes.max(doubled));
+        true
     }
 
     /// The protocol version in force.
@@ -62,6 +101,7 @@ impl<'a> Writer<'a> {
     /// Forgets everything written since `mark`: a reply that failed half way becomes an error.
     pub fn rewind(&mut self, mark: usize) {
         self.out.truncate(mark);
+        self.is_truncated = false;
     }
 
     /// Appends bytes that are RESP already.
@@ -103,8 +143,10 @@ impl<'a> Writer<'a> {
     /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        self.out.reserve(bytes.len() + 16);
-        self.header(b'$', bytes.len() as i64);
+        if !self.reserve(bytes.len() + 16) {
+            return;
+        }
+        self.push_line(b'$', itoa::Buffer::new().format(bytes.len() as i64).as_bytes());
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
     }
@@ -116,7 +158,9 @@ impl<'a> Writer<'a> {
 
     /// The null bulk string, or RESP3's null.
     pub fn null(&mut self) {
-        self.out.extend_from_slice(if self.is_resp3() { b"_\r\n" } else { b"$-1\r\n" });
+        if self.reserve(5) {
+            self.out.extend_from_slice(if self.is_resp3() { b"_\r\n" } else { b"$-1\r\n" });
+        }
     }
 
     /// The null array, or RESP3's null.
@@ -154,6 +198,9 @@ impl<'a> Writer<'a> {
     /// A text with a three-letter format (`txt`, `mkd`): its own type in RESP3, a bulk in RESP2.
     pub fn verbatim(&mut self, format: &str, text: &[u8]) {
         debug_assert_eq!(format.len(), 3, "a verbatim format has three letters");
+        if !self.reserve(text.len() + 20) {
+            return;
+        }
         if self.is_resp3() {
             self.header(b'=', text.len() as i64 + 4);
             self.out.extend_from_slice(format.as_bytes());
@@ -218,7 +265,9 @@ impl<'a> Writer<'a> {
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(len).as_bytes();
         let header = [&[kind], digits, b"\r\n"];
-        self.out.splice(begun.at..begun.at, header.concat());
+        if self.reserve(digits.len() + 3) {
+            self.out.splice(begun.at..begun.at, header.concat());
+        }
     }
 
     #[inline]
@@ -228,6 +277,13 @@ impl<'a> Writer<'a> {
 
     #[inline]
     fn line(&mut self, kind: u8, text: &[u8]) {
+        if self.reserve(text.len() + 3) {
+            self.push_line(kind, text);
+        }
+    }
+
+    #[inline]
+    fn push_line(&mut self, kind: u8, text: &[u8]) {
         self.out.push(kind);
         self.out.extend_from_slice(text);
         self.out.extend_from_slice(b"\r\n");

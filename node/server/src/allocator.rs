@@ -25,6 +25,16 @@ static SETTINGS: &[u8; 52] = b"lg_tcache_nslots_mul:4,tcache_nslots_small_max:40
 /// The alignment that a size can give.
 const ALIGN_OF_SIZE: usize = 16;
 
+/// Keeps glibc's `malloc`, which only glibc itself uses here, to one arena. Otherwise it reserves 64 MiB
+/// of address space for each thread, which exhausts a small `ulimit -v` before any key is stored.
+pub fn limit_libc_arenas() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call only sets a parameter, and the caller has not started any thread yet.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
 /// jemalloc, asked for every alignment that its quantum does not give.
 pub struct Allocator;
 

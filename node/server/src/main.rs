@@ -20,6 +20,7 @@ use rustix::fs::Mode;
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
+    allocator::limit_libc_arenas();
     contain_panics();
     // Everything the process creates holds data or secrets.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);

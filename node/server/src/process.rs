@@ -111,6 +111,28 @@ impl Process for SystemProcess {
         }
     }
 
+    fn available(&self) -> u64 {
+        use tikv_jemalloc_ctl::{epoch, stats};
+        let _ = epoch::advance();
+        let bytes = |read: Result<usize, _>| read.map_or(0, |bytes: usize| bytes as u64);
+        let active = bytes(stats::active::read());
+        // jemalloc keeps the address space of freed memory and reuses it.
+        let reusable =
+            (bytes(stats::mapped::read()) + bytes(stats::retained::read())).saturating_sub(active);
+        let left_of = |resource, field| {
+            let limit = getrlimit(resource).current?;
+            let mapped = kilobytes("/proc/self/status", field) * 1024;
+            Some(left_below(limit, mapped.saturating_sub(reusable)))
+        };
+        let machine = Some(kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|it| *it > 0);
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let container = cgroup_limit(&groups, Path::new("/sys/fs/cgroup"));
+        let physical = [machine, container].map(|limit| Some(left_below(limit?, active)));
+        let mapped = [left_of(Resource::As, "VmSize:"), left_of(Resource::Data, "VmData:")];
+        let left = physical.into_iter().chain(mapped).flatten().min();
+        left.map_or(u64::MAX, |left| left / self.nodes as u64)
+    }
+
     fn cpu(&self) -> CpuUse {
         let (thread_user, thread_system) = ticks("/proc/thread-self/stat");
         // The other threads are not told apart by their nodes.
@@ -211,6 +233,27 @@ impl Process for SystemProcess {
             feed.trace(trace);
         }
     }
+}
+
+/// What is left of a memory limit. An eighth is reserved for the log, snapshots and fragmentation.
+fn left_below(limit: u64, used: u64) -> u64 {
+    (limit - limit / 8).saturating_sub(used)
+}
+
+/// The lowest memory limit of the cgroups in `groups` (the text of `/proc/self/cgroup`) and of their
+/// ancestors, for cgroup v2 and v1.
+fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
+    let limits = groups.lines().filter_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let (mount, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        let read = |group| fs::read_to_string(mount.join(group).join(file)).ok();
+        Path::new(group).ancestors().filter_map(|it| read(it)?.trim().parse().ok()).min()
+    });
+    limits.min()
 }
 
 fn rss() -> u64 {

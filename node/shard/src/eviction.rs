@@ -19,6 +19,7 @@ use quoris_engine::{Settings, Victims, Work, version};
 use quoris_resp::encode_command;
 use tokio::time::{Instant, sleep};
 
+use crate::admission::Headroom;
 use crate::budget::Chore;
 use crate::expiry::payload;
 use crate::frontend::MemoryLimit;
@@ -27,6 +28,8 @@ use crate::{Shard, expiry};
 
 /// Between two looks while nobody writes.
 const LOOK: Duration = Duration::from_millis(100);
+/// The memory available to the process is measured again after this many looks.
+const LOOKS_PER_MEASUREMENT: u64 = 10;
 /// Between two steps while there is much to do, so that clients have their turn.
 const PAUSE: Duration = Duration::from_millis(2);
 /// The allocator's word is good for so long while there is room …
@@ -36,6 +39,9 @@ const TRUST_WHEN_FULL: Duration = Duration::from_millis(1);
 
 /// Room is made for this share of the limit beyond what is needed, so that not every batch has to.
 const SPARE: u64 = 1024;
+
+/// After an entry has allocated more bytes than this, the allocator is asked instead of adding them.
+const MEASURED_GROWTH: u64 = 64 << 10;
 
 /// Keys that a step looks at on the node's own account.
 const STEP: usize = 10_000;
@@ -53,7 +59,9 @@ pub struct Eviction {
     leaving: RefCell<VecDeque<u64>>,
     /// Bytes that have left the data, and may still be with whoever drops them.
     dropping: Cell<u64>,
-    is_full: Cell<bool>,
+    /// `None` until it has been determined for the current limit, leader and data.
+    is_full: Cell<Option<bool>>,
+    pub(crate) headroom: Headroom,
 }
 
 impl Eviction {
@@ -67,7 +75,8 @@ impl Eviction {
         }
     }
 
-    fn leaving(&self) -> u64 {
+    /// Bytes of the keys whose eviction has been proposed and not yet applied.
+    pub(crate) fn leaving(&self) -> u64 {
         self.leaving.borrow().iter().sum()
     }
 }
@@ -76,36 +85,65 @@ impl Shard {
     /// Makes room for a batch of `commands` that is about to be proposed, and has so many bytes.
     #[inline]
     pub fn make_room(&self, bytes: usize, commands: usize) {
+        self.note_allocation(bytes);
         if let Some(limit) = self.frontend().options().memory {
             self.eviction.used.set(self.eviction.used.get() + bytes as u64);
             self.keep_within(limit, STEP + commands * STEP_FOR_EACH);
         } else {
-            self.eviction.is_full.set(false);
+            self.set_full(false);
         }
     }
 
     /// Whether writes that need memory are to be refused.
     #[inline]
     pub fn is_out_of_memory(&self) -> bool {
-        self.eviction.is_full.get() && self.is_still_full()
+        self.eviction.is_full.get() != Some(false) && self.is_still_full()
     }
 
     #[cold]
     fn is_still_full(&self) -> bool {
+        if !self.leads() {
+            return false;
+        }
         self.make_room(0, 0);
-        self.eviction.is_full.get()
+        self.eviction.is_full.get() == Some(true)
+    }
+
+    /// `at_maxmemory`: the data exceeds the limit, and no key can be evicted.
+    fn set_full(&self, at_maxmemory: bool) {
+        self.eviction.is_full.set(Some(at_maxmemory || self.headroom() == 0));
+    }
+
+    /// Puts a changed `maxmemory` or eviction policy into effect for the next write or script.
+    pub fn memory_limit_changed(&self) {
+        self.eviction.asked.set(None);
+        self.eviction.is_full.set(None);
+        self.is_still_full();
+        self.tell_whether_full();
+    }
+
+    /// Accounts for an applied entry that allocated `bytes` beyond the size of its requests.
+    pub fn grew(&self, bytes: u64) {
+        let eviction = &self.eviction;
+        self.note_allocation(bytes as usize);
+        eviction.used.set(eviction.used.get() + bytes);
+        eviction.is_full.set(None);
+        if bytes > MEASURED_GROWTH {
+            // It may have replaced as much as it stored.
+            eviction.asked.set(None);
+        }
     }
 
     /// Removes what is too much, as far as one step gets; returns whether there is more to do.
     fn keep_within(&self, limit: MemoryLimit, share: usize) -> bool {
-        let excess = self.excess(limit.bytes);
+        let excess = self.used_bytes(limit.bytes).saturating_sub(limit.bytes);
         let Some(policy) = limit.policy.filter(|_| excess > 0) else {
-            self.eviction.is_full.set(excess > 0);
+            self.set_full(excess > 0);
             return false;
         };
         if self.engine_version() < version::EVICTION {
             // Not everybody may know how to make room, so nothing is let in.
-            self.eviction.is_full.set(self.leads());
+            self.set_full(self.leads());
             return false;
         }
         if !self.may_evict() {
@@ -120,7 +158,7 @@ impl Shard {
         };
         let Victims { keys, bytes, is_exhausted } = self.step(&chore, choose);
         drop(engine);
-        self.eviction.is_full.set(is_exhausted);
+        self.set_full(is_exhausted);
         if keys.is_empty() {
             return false;
         }
@@ -129,8 +167,8 @@ impl Shard {
         (bytes as u64) < excess
     }
 
-    /// Bytes beyond the limit.
-    fn excess(&self, limit: u64) -> u64 {
+    /// Bytes that count towards `limit`, as they will be when the proposed evictions have been applied.
+    pub(crate) fn used_bytes(&self, limit: u64) -> u64 {
         let (eviction, now) = (&self.eviction, Instant::now());
         let is_near = eviction.used.get() > limit / 16 * 15;
         let trust = if is_near { TRUST_WHEN_FULL } else { TRUST };
@@ -142,7 +180,7 @@ impl Shard {
             let bytes = self.frontend().data_bytes();
             eviction.used.set(bytes.saturating_sub(eviction.dropping.get()));
         }
-        eviction.used.get().saturating_sub(eviction.leaving()).saturating_sub(limit)
+        eviction.used.get().saturating_sub(eviction.leaving())
     }
 
     fn may_evict(&self) -> bool {
@@ -151,7 +189,7 @@ impl Shard {
 
     /// Tells the shard whether there is room, if it believes something else.
     fn tell_whether_full(&self) {
-        let is_full = self.eviction.is_full.get();
+        let Some(is_full) = self.eviction.is_full.get() else { return };
         let Ok(engine) = self.engine.try_borrow() else { return };
         if engine.settings().out_of_memory != is_full && self.may_evict() {
             let answer: &[u8] = if is_full { b"yes" } else { b"no" };
@@ -166,10 +204,13 @@ impl Shard {
 
 /// Keeps to the limit when nobody writes: it may have been lowered. Runs until it is dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    loop {
+    for look in 0_u64.. {
         sleep(LOOK).await;
+        if look.is_multiple_of(LOOKS_PER_MEASUREMENT) {
+            shard.eviction.headroom.invalidate();
+        }
         if !shard.leads() {
-            shard.eviction.is_full.set(false);
+            shard.eviction.is_full.set(None);
             continue;
         }
         match shard.frontend().options().memory {
@@ -178,7 +219,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
                     sleep(PAUSE).await;
                 }
             }
-            None => shard.eviction.is_full.set(false),
+            None => shard.set_full(false),
         }
         shard.tell_whether_full();
     }

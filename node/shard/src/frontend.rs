@@ -21,6 +21,10 @@ pub trait Frontend {
     /// Bytes that the node's data occupies. Asking takes a few microseconds.
     fn data_bytes(&self) -> u64;
 
+    /// Bytes that the node can still allocate before the process nears a limit of the operating system;
+    /// `u64::MAX` if none is known. Reads a few files in `/proc` and `/sys`.
+    fn available_bytes(&self) -> u64;
+
     /// Whether the replica may change data by itself now. It may not while nothing is to change for
     /// clients.
     fn lets_change(&self) -> bool;

@@ -26,6 +26,7 @@
 //! entries have done to keys that somebody may wait for. That is one call for an entry, never one for a
 //! command, so the wall costs nothing where it would be felt.
 
+mod admission;
 mod budget;
 mod copying;
 mod dump;
@@ -56,6 +57,7 @@ use quoris_world::{Clock, Entropy, Stop};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use self::admission::Admission;
 pub use self::budget::{Budget, Chore, Spent};
 pub use self::copying::Copied;
 pub use self::dump::{Intake, NotTakenIn, RedisFiles, take_in};

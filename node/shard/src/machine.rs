@@ -5,9 +5,9 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 
 use anyhow::Context as _;
-use quoris_consensus::{Committed, Load, LogPosition, Machine, Progress, Recovery};
+use quoris_consensus::{Check, Committed, Load, LogPosition, Machine, Progress, Recovery};
 use quoris_engine::effects::{Effect, Effects};
-use quoris_engine::snapshot::Loader;
+use quoris_engine::snapshot::{Checker, Loader};
 use quoris_engine::{Engine, Seeds, Settings, Stamp, UnknownCommand};
 
 use crate::budget::Chore;
@@ -145,6 +145,15 @@ impl Machine for ShardMachine {
         }
     }
 
+    fn is_inside_record(&self) -> bool {
+        let shard = self.running();
+        shard.is_some_and(|it| it.engine.try_borrow().is_ok_and(|engine| engine.is_inside_record()))
+    }
+
+    fn check(&self) -> Option<Box<dyn Check>> {
+        Some(Box::new(EngineCheck(Checker::new(self.running()?.check_buffer_bytes()))))
+    }
+
     fn loader(&self) -> Box<dyn Load> {
         Box::new(EngineLoader(Loader::of_state()))
     }
@@ -181,6 +190,18 @@ struct EngineLoader(Loader);
 impl Load for EngineLoader {
     fn take(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         self.0.take(bytes).context("read the snapshot")
+    }
+}
+
+struct EngineCheck(Checker);
+
+impl Check for EngineCheck {
+    fn take(&mut self, piece: &[u8], is_inside_record: bool) -> anyhow::Result<()> {
+        Ok(self.0.take(piece, is_inside_record)?)
+    }
+
+    fn finish(self: Box<Self>) -> anyhow::Result<()> {
+        Ok(self.0.finish()?)
     }
 }
 

@@ -7,6 +7,7 @@ mod command_table;
 mod differences;
 mod directives;
 mod dumps;
+mod fatal_requests;
 mod functions;
 mod hostile;
 mod memory;

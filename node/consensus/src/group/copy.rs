@@ -21,7 +21,7 @@ impl CopyWriter {
     /// # Errors
     /// What the disk said.
     pub async fn write(&mut self, piece: &mut Vec<u8>) -> io::Result<()> {
-        self.writer.write(piece).await
+        self.writer.write(piece, false).await
     }
 
     /// The whole copy. Its room is free again once nobody reads it any more.
@@ -55,7 +55,7 @@ impl GroupHandle {
         let copies = self.0.offload.run(open).await??;
         let store = ImageStore::in_files(copies.clone(), self.0.group.clone(), self.0.offload);
         let last_log_id = Some(LogId::new_term_index(0, 0));
-        let writer = store.begin(&SnapshotMeta { last_log_id, ..SnapshotMeta::default() })?;
+        let writer = store.begin(&SnapshotMeta { last_log_id, ..SnapshotMeta::default() }, None)?;
         Ok(CopyWriter { writer, copies })
     }
 

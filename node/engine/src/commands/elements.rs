@@ -7,7 +7,7 @@ use core::ops::Range;
 
 use quoris_resp::Writer;
 
-use crate::error::{OUT_OF_RANGE, Result};
+use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result};
 use crate::settings::Settings;
 use crate::types::Element;
 
@@ -50,6 +50,11 @@ pub fn repeated_bytes_max(settings: &Settings) -> usize {
     usize::try_from(settings.string_bytes_max).unwrap_or(usize::MAX)
 }
 
+/// Whether the reply that began at `start` has outgrown `most` bytes or the writer's own limit.
+pub fn exceeds(reply: &Writer<'_>, start: usize, most: usize) -> bool {
+    reply.is_truncated() || reply.mark() - start > most
+}
+
 /// What [`Repeated`] makes different, for the declaration of a command.
 pub const REPEATED: &str = "Refused if the same is asked for again and again and the reply would \
     exceed what the longest string may hold.";
@@ -70,13 +75,16 @@ impl Repeated {
     /// are named again and again.
     ///
     /// # Errors
-    /// `ERR value is out of range`.
+    /// `ERR value is out of range`, or that the writer has reached its limit.
     #[inline]
     pub fn check<'a>(
         &mut self,
         reply: &Writer<'_>,
         words: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result {
+        if reply.is_truncated() {
+            return Err(REPLY_TOO_LARGE);
+        }
         if reply.mark() - self.start <= self.most { Ok(()) } else { self.look(words) }
     }
 

@@ -5,6 +5,7 @@
 
 mod bitmaps;
 pub mod blocking;
+mod budget;
 mod deadline_options;
 mod deadlines;
 mod decimal;
@@ -37,6 +38,7 @@ use crate::command::Command;
 /// Every data command.
 pub static FAMILIES: &[&[Command]] = &[
     bitmaps::COMMANDS,
+    budget::COMMANDS,
     feed::COMMANDS,
     functions::COMMANDS,
     geo::COMMANDS,

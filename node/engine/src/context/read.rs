@@ -79,6 +79,7 @@ impl<'e> ReadCx<'e> {
     /// Slot and hash of a key that stands in `args`.
     #[inline]
     pub fn key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
+        debug_assert!(self.table.declares_key(args, word), "word {word} is not a declared key");
         let bytes = args.get(word);
         match args.prepared_for(bytes) {
             Some(ready) => Key { bytes, slot: ready.slot, hash: ready.hash },

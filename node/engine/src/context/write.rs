@@ -5,6 +5,7 @@ use quoris_resp::Writer;
 use crate::command::{Args, Command, CommandTable, Run};
 use crate::effects::{Effect, Effects, EventClass, Interests};
 use crate::error::{Result, WRONG_TYPE};
+use crate::growth::{REPEATED_WORDS_MIN, check_repeated_sources};
 use crate::keyspace::access::Clock;
 use crate::keyspace::{
     Before, Collection, Content, Entry, Expiry, Key, KeyHasher, Keyspace, Rebuild, StringRef,
@@ -15,6 +16,7 @@ use crate::rng::Rng;
 use crate::scripting::Scripting;
 use crate::settings::Settings;
 use crate::types::Removed;
+use crate::version::RESOURCE_LIMITS;
 
 /// What a writing handler may see and do.
 pub struct WriteCx<'e> {
@@ -113,6 +115,7 @@ impl WriteCx<'_> {
     /// Slot and hash of a key that stands in `args`.
     #[inline]
     pub fn key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
+        debug_assert!(self.table.declares_key(args, word), "word {word} is not a declared key");
         let bytes = args.get(word);
         match args.prepared_for(bytes) {
             Some(ready) => Key { bytes, slot: ready.slot, hash: ready.hash },
@@ -240,6 +243,16 @@ impl WriteCx<'_> {
         }
         let database = self.keyspace.database_mut(self.db);
         Ok(database.grow_string(key, len).expect("made if missing"))
+    }
+
+    /// [`WriteCx::grow_string`] for a length that the request chooses freely.
+    ///
+    /// # Errors
+    /// `WRONGTYPE`, or `-OOM` if the growth exceeds the entry's budget.
+    pub fn extend_string(&mut self, key: &Key<'_>, len: usize) -> Result<&mut [u8]> {
+        let old = self.string(key)?.map_or(0, StringRef::len);
+        self.charge(len.saturating_sub(old))?;
+        self.grow_string(key, len)
     }
 
     /// Marks the string at a key as changed in place or not; `OBJECT ENCODING` can tell.
@@ -381,6 +394,9 @@ impl WriteCx<'_> {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
+        if args.len() > REPEATED_WORDS_MIN && self.knows(RESOURCE_LIMITS) {
+            check_repeated_sources(self.keyspace, self.db, command, &args)?;
+        }
         if self.effects.told.is_on() {
             return propagation::run(self, command, args, reply);
         }

@@ -513,6 +513,11 @@ impl Entry {
         if header.kind() == Kind::Big {
             // SAFETY: a big string's word owns a vector.
             let bytes = unsafe { &mut **self.value_word::<*mut Vec<u8>>() };
+            if len > bytes.capacity() {
+                // Doubling a large string would allocate far more than the write was admitted for.
+                let spare = bytes.len().min(1 << 20).max(bytes.len() / 8);
+                bytes.reserve_exact((len - bytes.len()).max(spare));
+            }
             bytes.resize(bytes.len().max(len), 0);
             return bytes;
         }

@@ -56,6 +56,9 @@ use alloc::vec::Vec;
 use crate::slots::SlotStates;
 use crate::types::Removed;
 
+/// Once an entry has this much garbage, further flushed databases are dropped at once.
+const GARBAGE_MAX: usize = 16;
+
 /// What becomes of a key's expiry when its value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
@@ -217,6 +220,9 @@ impl Keyspace {
         let database = core::mem::replace(self.database_mut(db), new);
         if database.saved_as().is_some() {
             self.cleared.push(database);
+        } else if self.garbage.len() >= GARBAGE_MAX {
+            // Even one key costs a table per slot, so repeated flushes in one entry must not pile up.
+            drop(database);
         } else if !database.was_never_used() {
             self.garbage.push(Garbage::of_databases(alloc::vec![database]));
         }

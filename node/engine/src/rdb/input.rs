@@ -9,6 +9,8 @@ use crate::types::Element;
 #[derive(Clone, Debug)]
 pub(crate) struct Input<'a> {
     rest: &'a [u8],
+    /// Bytes that compressed strings may still expand to.
+    pub(super) expansion_left: usize,
 }
 
 /// How a length was written.
@@ -65,7 +67,7 @@ enum Length {
 
 impl<'a> Input<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Input { rest: bytes }
+        Input { rest: bytes, expansion_left: usize::MAX }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -193,10 +195,15 @@ impl<'a> Input<'a> {
     }
 
     fn compressed(&mut self) -> Result<alloc::vec::Vec<u8>, RdbError> {
+        const BAD: RdbError = RdbError::Corrupt("compression");
         let packed = usize::try_from(self.length()?).map_err(|_| RdbError::Truncated)?;
         let whole = self.length()?;
         let packed = self.take(packed)?;
-        let whole = usize::try_from(whole).ok();
-        whole.and_then(|len| lzf::expand(packed, len)).ok_or(RdbError::Corrupt("compression"))
+        let whole = usize::try_from(whole).map_err(|_| BAD)?;
+        if whole > packed.len().saturating_mul(lzf::RATIO_MAX) {
+            return Err(BAD);
+        }
+        self.expansion_left = self.expansion_left.checked_sub(whole).ok_or(RdbError::TooLarge)?;
+        lzf::expand(packed, whole).ok_or(BAD)
     }
 }

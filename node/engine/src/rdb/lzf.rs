@@ -12,13 +12,15 @@ use alloc::vec::Vec;
 /// The most bytes that one step stands for.
 const LITERAL_MAX: usize = 32;
 const REPEATED_MAX: usize = 264;
+/// The highest compression ratio: a repetition takes three bytes.
+pub(super) const RATIO_MAX: usize = REPEATED_MAX / 3;
 /// How far back a repetition may be.
 const BACK_MAX: usize = 8192;
 
 /// The `whole` bytes that `packed` stands for; `None` if it stands for anything else.
 pub(super) fn expand(packed: &[u8], whole: usize) -> Option<Vec<u8>> {
     // Three bytes stand for 264 at most: more memory than that is not taken.
-    if whole > packed.len().checked_mul(88)? {
+    if whole > packed.len().checked_mul(RATIO_MAX)? {
         return None;
     }
     let mut out = Vec::with_capacity(whole);

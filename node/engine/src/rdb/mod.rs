@@ -161,6 +161,8 @@ pub enum RdbError {
     Module(ModuleName),
     /// The version is newer than this one.
     Version(u16),
+    /// Decompressing them would exceed the memory limit of the reader.
+    TooLarge,
     /// The checksum is that of other bytes.
     Checksum,
 }
@@ -175,6 +177,7 @@ impl fmt::Display for RdbError {
             Self::Unsupported(what) => write!(f, "{what}, which is not supported"),
             Self::Module(name) => write!(f, "a value of the module {name}, which is not supported"),
             Self::Version(version) => write!(f, "unknown version {version} of the RDB format"),
+            Self::TooLarge => f.write_str("the decompressed value exceeds the memory limit"),
             Self::Checksum => f.write_str("the checksum does not match"),
         }
     }
@@ -240,17 +243,23 @@ pub(crate) fn seal(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// The value in a payload of `DUMP`.
+/// The value in a payload of `DUMP`, and the bytes that decompression produced: at most `limit`.
 ///
 /// # Errors
 /// [`RdbError::Version`] or [`RdbError::Checksum`] if it is no payload for this version, others if
 /// the value in it is malformed.
-pub(crate) fn restore(payload: &[u8], rebuild: &Rebuild) -> Result<Loaded, RdbError> {
+pub(crate) fn restore(
+    payload: &[u8],
+    rebuild: &Rebuild,
+    limit: usize,
+) -> Result<(Loaded, usize), RdbError> {
     let (format, body) = opened(payload)?;
     let mut input = Input::new(body);
+    input.expansion_left = limit;
     let kind = format.kind(input.byte()?)?;
     let loaded = load_value(kind, &mut input, rebuild)?;
-    if input.is_empty() { Ok(loaded) } else { Err(RdbError::Corrupt("end of payload")) }
+    let expanded = limit - input.expansion_left;
+    if input.is_empty() { Ok((loaded, expanded)) } else { Err(RdbError::Corrupt("end of payload")) }
 }
 
 /// What a payload holds, without version and checksum.

@@ -23,7 +23,7 @@ fn entry(value: Value) -> Entry {
 /// Dumps, restores and dumps again: everything that a dump holds has to survive.
 fn there_and_back(entry: &Entry) -> Entry {
     let payload = dump(entry);
-    let loaded = restore(&payload, &rebuild()).expect("our own payload");
+    let (loaded, _) = restore(&payload, &rebuild(), usize::MAX).expect("our own payload");
     let mut back = Entry::new(b"k", Content::Owned(loaded.value), None);
     back.set_raw(loaded.raw);
     assert_eq!(dump(&back), payload);
@@ -170,7 +170,7 @@ fn payloads_of_a_real_server_are_read() {
         (b"\x13\x00\x00\x03\x00\x00\x00\x03\x00\x01\x00\x0a\x00G#\x17\x8f\x9aO\x82$", "stream: "),
     ];
     for (payload, expected) in table {
-        let loaded = restore(payload, &rebuild()).expect("a payload of Redis");
+        let (loaded, _) = restore(payload, &rebuild(), usize::MAX).expect("a payload of Redis");
         assert_eq!(&show(&loaded.value), expected);
     }
 }
@@ -262,7 +262,7 @@ proptest! {
     ) {
         let mut input = Input::new(&bytes);
         let _ = load_value(kind, &mut input, &rebuild());
-        let _ = restore(&bytes, &rebuild());
+        let _ = restore(&bytes, &rebuild(), usize::MAX);
         let _ = crate::Engine::restore(&bytes);
     }
 
@@ -271,7 +271,7 @@ proptest! {
         let value = Value::String(StringValue::Bytes(vec![b'v'; 60]));
         let mut payload = dump(&entry(value));
         payload[at] ^= 1 << bit;
-        prop_assert!(restore(&payload, &rebuild()).is_err());
+        prop_assert!(restore(&payload, &rebuild(), usize::MAX).is_err());
     }
 
     #[test]

@@ -17,11 +17,13 @@
 //! [`Loader`] takes it in pieces, and may do so on another thread. The order of the keys means
 //! nothing: what changes early is written early.
 
+mod check;
 mod read;
 mod skipped;
 mod unpack;
 mod write;
 
+pub use check::Checker;
 pub use read::Loader;
 pub use skipped::Skipped;
 pub use unpack::Unpacker;
@@ -31,6 +33,7 @@ const HASH_SEED: &str = "quoris-hash-seed";
 const LAST_NOW: &str = "quoris-last-now-ms";
 const LAST_SEED: &str = "quoris-last-seed";
 const LAST_VERSION: &str = "quoris-last-engine-version";
+const CHARGED: &str = "quoris-charged-bytes";
 const SETTING: &str = "quoris-setting-";
 const SLOTS: &str = "quoris-slots";
 const FEED: &str = "quoris-feed";

@@ -4,7 +4,7 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{FEED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS, Skipped};
+use super::{CHARGED, FEED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS, Skipped};
 use crate::engine::{Engine, Seeds, Stamp};
 use crate::keyspace::access::Clock;
 use crate::keyspace::{KeyHasher, Keyspace, Rebuild};
@@ -48,6 +48,7 @@ enum Stage {
 struct State {
     hash_seed: Option<[u8; 16]>,
     last_stamp: Stamp,
+    charged_bytes: u64,
     settings: Settings,
     slots: SlotStates,
     feed: Option<Feed>,
@@ -302,6 +303,7 @@ impl State {
         match name {
             HASH_SEED => self.hash_seed = Some((*value).try_into().map_err(|_| BAD)?),
             LAST_NOW => self.last_stamp.now_ms = number()?,
+            CHARGED => self.charged_bytes = number()?,
             LAST_SEED => self.last_stamp.seed = number()?,
             LAST_VERSION => {
                 self.last_stamp.engine_version = u32::try_from(number()?).map_err(|_| BAD)?;
@@ -349,6 +351,7 @@ impl State {
         engine.keyspace = keyspace;
         engine.keyspace.set_slots(self.slots);
         engine.last_stamp = self.last_stamp;
+        engine.charged_bytes = self.charged_bytes;
         engine.feed = self.feed;
         engine.scripting = scripting;
         Ok(engine)

@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-use super::{FEED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS};
+use super::{CHARGED, FEED, HASH_SEED, LAST_NOW, LAST_SEED, LAST_VERSION, SETTING, SLOTS};
 use crate::digest::Summing;
 use crate::engine::{Engine, Stamp};
 use crate::keyspace::{Database, Entry, Keyspace};
@@ -123,6 +123,11 @@ impl Engine {
         writing.is_some_and(|writing| matches!(writing.records, Records::Saved { .. }))
     }
 
+    /// Whether the bytes of the snapshot written so far end in the middle of a value.
+    pub fn is_inside_record(&self) -> bool {
+        self.writing.as_ref().is_some_and(|writing| writing.current.is_some())
+    }
+
     /// Begins to digest the state as it is now: [`Engine::digest`], but in steps, while entries are
     /// applied. [`Engine::continue_digest`] has to be called until it is complete.
     ///
@@ -224,6 +229,9 @@ impl Engine {
             [(LAST_NOW, now_ms), (LAST_SEED, seed), (LAST_VERSION, engine_version.into())];
         for (name, value) in numbers {
             auxiliary(&[name], itoa::Buffer::new().format(value).as_bytes());
+        }
+        if self.charged_bytes > 0 {
+            auxiliary(&[CHARGED], itoa::Buffer::new().format(self.charged_bytes).as_bytes());
         }
         let slots = self.keyspace.slots().to_text();
         if !slots.is_empty() {

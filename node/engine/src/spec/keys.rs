@@ -81,33 +81,53 @@ pub enum Begin {
     /// At this word, unless that is empty: then the keys are elsewhere. `COMMAND INFO` calls it an
     /// index.
     Selected(usize),
-    /// Behind this word, searched for from word `from` on.
-    Keyword(&'static str, usize),
+    /// Behind an option; `COMMAND INFO` calls it a keyword.
+    Keyword(OptionWords),
     /// Behind an option, wherever it stands; `COMMAND INFO` calls that unknown.
     Option(OptionWords),
     /// Nowhere that the request tells: the names derive from the data.
     Unknown,
 }
 
-/// A word that may come anywhere among other options; the last one counts.
+/// An option that may come anywhere among others. It is located as the handler parses it: the
+/// arguments of other options are skipped, whatever they spell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionWords {
     /// The option.
     pub word: &'static str,
     /// The first word that can be an option.
     pub from: usize,
+    /// The first word that can be this option, as `COMMAND INFO` reports it.
+    pub earliest: usize,
     /// The other options that take words, and how many.
     pub others: &'static [(&'static str, usize)],
 }
 
 impl OptionWords {
-    /// The word behind the option.
-    fn find<'a>(&self, words: usize, word: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
+    /// An option that may come first.
+    pub const fn new(
+        word: &'static str,
+        from: usize,
+        others: &'static [(&'static str, usize)],
+    ) -> Self {
+        OptionWords { word, from, earliest: from, others }
+    }
+
+    /// The word behind the option. The last occurrence counts, unless the option `ends` the options.
+    fn find<'a>(
+        &self,
+        words: usize,
+        word: impl Fn(usize) -> &'a [u8],
+        ends: bool,
+    ) -> Option<usize> {
         let (mut found, mut at) = (None, self.from);
         while at < words {
             let is = |name: &str| word(at).eq_ignore_ascii_case(name.as_bytes());
             if is(self.word) {
                 found = Some(at + 1);
+                if ends {
+                    break;
+                }
                 at += 1;
             } else if let Some((_, taken)) = self.others.iter().find(|(name, _)| is(name)) {
                 at += taken;
@@ -170,10 +190,10 @@ impl KeySpec {
         }
     }
 
-    /// One key behind a word, searched for from word `from` on.
-    pub const fn behind(word: &'static str, from: usize) -> KeySpec {
+    /// One key behind an option.
+    pub const fn behind(option: OptionWords) -> KeySpec {
         KeySpec {
-            begin: Begin::Keyword(word, from),
+            begin: Begin::Keyword(option),
             find: Find::Range { last: 0, step: 1, limit: 0 },
             access: KeyAccess::UNSTATED,
         }
@@ -184,10 +204,10 @@ impl KeySpec {
         KeySpec { begin: Begin::Selected(index), ..KeySpec::single(index) }
     }
 
-    /// All words behind a word, searched for from word `from` on.
-    pub const fn all_behind(word: &'static str, from: usize) -> KeySpec {
+    /// All words behind an option.
+    pub const fn all_behind(option: OptionWords) -> KeySpec {
         let find = Find::Range { last: -1, step: 1, limit: 0 };
-        KeySpec { begin: Begin::Keyword(word, from), find, access: KeyAccess::UNSTATED }
+        KeySpec { begin: Begin::Keyword(option), find, access: KeyAccess::UNSTATED }
     }
 
     /// Keys whose names derive from the data.
@@ -213,44 +233,70 @@ impl KeySpec {
         word: impl Fn(usize) -> &'a [u8],
         found: &mut Vec<usize>,
     ) -> Result<(), KeysError> {
+        found.extend(self.locate(words, word)?);
+        Ok(())
+    }
+
+    /// The same without allocating.
+    ///
+    /// # Errors
+    /// As [`KeySpec::find_in`].
+    pub(crate) fn locate<'a>(
+        &self,
+        words: usize,
+        word: impl Fn(usize) -> &'a [u8],
+    ) -> Result<KeyWords, KeysError> {
         let start = match self.begin {
-            Begin::Selected(index) if index < words && word(index).is_empty() => return Ok(()),
-            Begin::Index(index) | Begin::Selected(index) => index,
-            Begin::Keyword(text, from) => {
-                match (from..words).find(|&at| word(at).eq_ignore_ascii_case(text.as_bytes())) {
-                    Some(at) => at + 1,
-                    None => return Ok(()),
-                }
+            Begin::Selected(index) if index < words && word(index).is_empty() => None,
+            Begin::Index(index) | Begin::Selected(index) => Some(index),
+            Begin::Keyword(option) | Begin::Option(option) => {
+                option.find(words, &word, matches!(self.find, Find::Range { last: -1, .. }))
             }
-            Begin::Option(option) => match option.find(words, &word) {
-                Some(at) => at,
-                None => return Ok(()),
-            },
-            Begin::Unknown => return Ok(()),
+            Begin::Unknown => None,
         };
-        if start >= words {
-            return Ok(());
-        }
+        let Some(start) = start.filter(|start| *start < words) else {
+            return Ok(KeyWords { next: 0, end: 0, step: 1 });
+        };
         match self.find {
             Find::Range { last, step, limit } => {
-                let end = match (last, limit) {
+                let last = match (last, limit) {
                     (0.., _) => start + last as usize,
                     (-1, 2..) => start + (words - start) / limit - 1,
                     (negative, _) => words - negative.unsigned_abs() as usize,
                 };
-                found.extend((start..=end.min(words - 1)).step_by(step));
+                Ok(KeyWords { next: start, end: words.min(last + 1), step })
             }
             Find::Count { first, step } => {
                 let count = quoris_resp::parse_i64(word(start)).ok_or(KeysError)?;
                 let count = usize::try_from(count).map_err(|_| KeysError)?;
                 let end = count.checked_mul(step).and_then(|n| n.checked_add(start + first));
-                if end.is_none_or(|end| end > words) {
-                    return Err(KeysError);
-                }
-                found.extend((0..count).map(|n| start + first + n * step));
+                let end = end.filter(|end| *end <= words).ok_or(KeysError)?;
+                Ok(KeyWords { next: start + first, end, step })
             }
         }
-        Ok(())
+    }
+}
+
+/// The word indexes of the keys of one specification.
+pub(crate) struct KeyWords {
+    next: usize,
+    end: usize,
+    step: usize,
+}
+
+impl KeyWords {
+    pub(crate) fn contains(&self, word: usize) -> bool {
+        (self.next..self.end).contains(&word) && (word - self.next).is_multiple_of(self.step)
+    }
+}
+
+impl Iterator for KeyWords {
+    type Item = usize;
+
+    fn next(&mut self) -> Option<usize> {
+        let word = self.next;
+        self.next += self.step;
+        (word < self.end).then_some(word)
     }
 }
 

@@ -16,6 +16,8 @@ pub use channels::Channels;
 pub use flags::{Categories, Flags, Group};
 pub use keys::{Begin, Find, KeyAccess, KeySpec, KeysError, OptionWords};
 
+use crate::growth::Growth;
+
 /// The declaration of a command or subcommand.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
@@ -50,6 +52,8 @@ pub struct Spec {
     pub revision: u32,
     /// What a user of Redis would notice, in a sentence; empty if nothing.
     pub differs: &'static str,
+    /// How much memory a write can allocate.
+    pub growth: Growth,
 }
 
 /// The key specifications of one command: at most three.
@@ -78,6 +82,7 @@ impl Spec {
             tips: &[],
             revision: 0,
             differs: "",
+            growth: Growth::Proportional,
         }
     }
 
@@ -145,6 +150,13 @@ impl Spec {
     #[must_use]
     pub const fn tips(mut self, tips: &'static [&'static str]) -> Spec {
         self.tips = tips;
+        self
+    }
+
+    /// Declares that a write can allocate much more than the size of its request.
+    #[must_use]
+    pub const fn growth(mut self, growth: Growth) -> Spec {
+        self.growth = growth;
         self
     }
 

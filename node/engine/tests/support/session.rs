@@ -36,6 +36,8 @@ pub struct Session {
     pub garbage: usize,
     /// What was told to replicas of another kind.
     pub told: Vec<u8>,
+    /// The budget of each write and the limit of each reply to a read, in bytes.
+    pub limit: Option<usize>,
 }
 
 impl Session {
@@ -54,6 +56,7 @@ impl Session {
             show_effects: false,
             garbage: 0,
             told: Vec::new(),
+            limit: None,
         }
     }
 
@@ -111,6 +114,7 @@ impl Session {
             Err(error) => writer.error(error.as_str()),
             Ok((_, command)) => match command.run {
                 Run::Read(_) => {
+                    let mut writer = writer.with_limit(self.limit.unwrap_or(usize::MAX));
                     let at =
                         ReadAt { db: self.db, now_ms: self.now_ms, seed: self.seed, touches: true };
                     // The error is the reply.
@@ -119,7 +123,14 @@ impl Session {
                 Run::Write(_) => {
                     let Session { now_ms, seed, version: engine_version, .. } = *self;
                     let stamp = Stamp { now_ms, seed, engine_version };
+                    let total = self.limit.map(|limit| self.engine.charged_bytes() + limit as u64);
                     let mut applying = self.engine.begin(stamp, self.interests);
+                    if let Some(total) = total.map(|total| total.to_string()) {
+                        let mut payload = Vec::new();
+                        let words = [b"quoris.budget", total.as_bytes()];
+                        quoris_resp::encode_command(&mut payload, words.into_iter());
+                        assert_eq!(applying.run_payload(&payload), Ok(0));
+                    }
                     // The error is the reply.
                     let _ = applying.run(self.db, command, args, &mut writer);
                     let mut finished = applying.finish();

@@ -62,6 +62,9 @@ impl Gateway {
             db: waiter.db,
             prepared: None,
         };
+        if self.registry.entry(waiter.number).needs_budget {
+            self.add_budget();
+        }
         let join = if waiter.is_reader { Batch::look } else { Batch::attempt };
         join(&mut self.turn.borrow_mut(), session, &request);
     }

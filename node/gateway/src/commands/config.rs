@@ -387,6 +387,9 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
     if change.includes("maxmemory-clients") || change.includes("maxmemory") {
         gateway.evict_clients();
     }
+    if change.includes("maxmemory") || change.includes("maxmemory-policy") {
+        gateway.shard.memory_limit_changed();
+    }
     gateway.reads_count.set(reads_count(&config));
     gateway.stats.tracks_latency.set(config.latency_tracking());
     gateway.observe.configure(&config);

@@ -175,7 +175,8 @@ impl Connection<'_> {
             return Poll::Ready(Ok(false));
         };
         self.count(count);
-        let limit = self.gateway.config.borrow().client_query_buffer_limit();
+        self.gateway.shard.note_allocation(count);
+        let limit = self.gateway.query_bytes_max();
         if self.session.input_bytes() > limit {
             self.gateway.close_greedy(self.session);
             return Poll::Ready(Ok(false));

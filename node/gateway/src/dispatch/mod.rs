@@ -14,6 +14,7 @@
 //! A command that can neither run nor be refused stops the pipeline: it stays in the input, and
 //! the connection looks at it again when what it waits for has happened.
 
+mod admission;
 mod chunk;
 mod rights;
 mod route;
@@ -104,6 +105,11 @@ fn walk(
                 weigh(gateway, session, found, input, output.len().saturating_sub(mark));
             }
             match step {
+                Step::Next if output.len() > OUTPUT_PAUSE => {
+                    gateway.shard.note_allocation(output.len());
+                    state.parser = RequestParser::default();
+                    return (Progress { consumed: found.end, wants_more: false }, Hold::Free);
+                }
                 Step::Next => {}
                 Step::Stop(hold) => {
                     state.parser = RequestParser::default();
@@ -135,10 +141,7 @@ fn walk(
                 session.close_after_reply();
                 return (Progress { consumed: input.len(), wants_more: true }, Hold::Free);
             }
-            Tail::More
-                if output.len() > OUTPUT_PAUSE
-                    || !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE =>
-            {
+            Tail::More if !authenticated && output.len() > UNAUTHENTICATED_OUTPUT_PAUSE => {
                 return (Progress { consumed: at, wants_more: false }, Hold::Free);
             }
             Tail::More => {}

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use quoris_engine::scripting::ReadsBecause;
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, Command, CommandError, Run};
+use quoris_engine::{Args, Command, CommandError, Run, error};
 use quoris_resp::{Writer, encode_command};
 use tokio::time::Instant;
 
+use super::admission::LARGE_REQUEST;
 use super::chunk::Found;
 use super::route::slot_of;
 use super::silence;
@@ -160,6 +161,14 @@ impl<'a> Runner<'a> {
             }
             flush::end_batch(self.gateway);
         }
+        let request_bytes = found.end - found.start;
+        if writes && (entry.needs_budget || request_bytes > LARGE_REQUEST) {
+            match self.admit_command(entry, &args, request_bytes) {
+                Verdict::Here => {}
+                Verdict::Refuse(error) => return self.refuse(entry, &error, output),
+                Verdict::Wait(hold) => return Step::Stop(hold),
+            }
+        }
         self.ran += 1;
         self.last = Some(number);
         if let Some(as_read) = as_read {
@@ -272,7 +281,8 @@ impl<'a> Runner<'a> {
         if let Some(command) = entry.as_read {
             return self.read_script(db, entry, command, args, output);
         }
-        let mut reply = Writer::new(output, self.session.protocol.get());
+        let limit = self.gateway.shard.output_bytes_max();
+        let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let at = self.gateway.read_at(self.session, entry, db, self.now_ms);
         self.tally.before(entry);
         let result = self.gateway.shard.engine.borrow().read(at, entry.command, args, &mut reply);
@@ -340,10 +350,12 @@ impl<'a> Runner<'a> {
         self.session.last_command.set(self.last);
         let db = self.session.db.get();
         let mark = output.len();
-        let mut reply = Writer::new(output, self.session.protocol.get());
+        let limit = self.gateway.shard.output_bytes_max();
+        let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let mut cx = NodeCx { gateway: self.gateway, session: self.session };
         self.tally.before(entry);
         let outcome = handler(&mut cx, args, &mut reply);
+        let outcome = if reply.is_truncated() { Err(error::REPLY_TOO_LARGE) } else { outcome };
         let time = self.tally.after(entry);
         self.gateway.observed(&Ran { session: self.session, entry, args, db, time });
         // It may have changed what the next one sees.

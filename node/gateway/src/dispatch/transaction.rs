@@ -8,7 +8,7 @@ use quoris_resp::{Writer, encode_command, parse_i64};
 use super::chunk::Found;
 use super::route::slot_of;
 use super::run::{Runner, Step, Verdict};
-use super::silence;
+use super::{OUTPUT_PAUSE, silence};
 use crate::commands::config::{SETTING_COMMAND, as_replicated_write};
 use crate::flush;
 use crate::registry::{Entry, Handler, Keys, NodeCx, Role};
@@ -120,12 +120,14 @@ impl Runner<'_> {
         }
         transaction.is_held |= is_held;
         transaction.needs_room |= kind == Kind::Write && entry.has(Flags::DENYOOM);
+        transaction.needs_budget |= kind == Kind::Write && entry.needs_budget;
         if entry.role == Role::Select {
             let count = config.databases() as u16;
             let number = parse_i64(&args[1]).and_then(|number| u16::try_from(number).ok());
             transaction.selects = number.filter(|number| *number < count).or(transaction.selects);
         }
-        transaction.bytes() > config.client_query_buffer_limit()
+        self.gateway.shard.note_allocation(found.end - found.start);
+        transaction.bytes() > self.gateway.query_bytes_max()
     }
 
     /// Answers a command that cannot be queued; EXEC will fail.
@@ -238,6 +240,13 @@ impl Runner<'_> {
                     return self.abort(Some(entry), &replies::exec_aborted(&error), output);
                 }
             }
+        }
+        match self.admit_transaction() {
+            Verdict::Here => {}
+            Verdict::Refuse(error) => {
+                return self.abort(Some(entry), &replies::exec_aborted(&error), output);
+            }
+            Verdict::Wait(hold) => return Step::Stop(hold),
         }
         let transaction = self.session.transaction.take().expect("it is still there");
         self.gateway.unwatch(self.session);
@@ -363,6 +372,9 @@ impl Runner<'_> {
                 self.tally.before(entry);
                 run_node(self.gateway, self.session, entry, request.args, output);
                 self.tally.after(entry);
+            }
+            if output.len() > OUTPUT_PAUSE {
+                self.gateway.check_output(self.session, output);
             }
         }
         self.session.leave_exec();

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quoris_engine::spec::{
-    Arg, Categories, Group, KeyAccess, KeySpec, Spec, block, integer, key, one_of, string, token,
+    Arg, Categories, Group, KeyAccess, KeySpec, OptionWords, Spec, block, integer, key, one_of,
+    string, token,
 };
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::{Writer, encode_command};
@@ -35,6 +36,8 @@ const LOOK: Duration = Duration::from_millis(1);
 const PATIENCE: Duration = Duration::from_secs(3);
 
 const TAKEN: KeyAccess = KeyAccess::TAKE;
+
+const KEYS_OPTION: OptionWords = OptionWords::new("KEYS", 6, &[("AUTH", 1), ("AUTH2", 2)]);
 
 const ARGS: &[Arg] = &[
     string("host"),
@@ -62,7 +65,7 @@ const MIGRATE: NodeCommand = NodeCommand::new(
         .args(ARGS)
         .keys([
             Some(KeySpec::selected(3).access(TAKEN)),
-            Some(KeySpec::all_behind("KEYS", 6).access(TAKEN)),
+            Some(KeySpec::all_behind(KEYS_OPTION).access(TAKEN)),
             None,
         ])
         .arity(-6)

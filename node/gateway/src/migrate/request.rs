@@ -41,7 +41,8 @@ impl Request {
             copies: false,
             replaces: false,
             login: Vec::new(),
-            keys: vec![args[3].to_vec()],
+            // An empty word is not a key: it is exempt from the ACL and slot checks.
+            keys: args.within(3..4).filter(|key| !key.is_empty()).map(<[u8]>::to_vec).collect(),
         };
         let mut at = 6;
         while let Some(word) = args.try_get(at) {

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use quoris_engine::access::Catalogue;
 use quoris_engine::commands::{FAMILIES, as_read};
+use quoris_engine::growth::Growth;
 use quoris_engine::spec::{Begin, Find, Flags, Group, KeyAccess, Spec};
 use quoris_engine::{Args, Command, CommandTable, Run};
 
@@ -88,6 +89,8 @@ pub struct Entry {
     pub(crate) is_held: bool,
     /// The revision of the engine that its shard has to know: 0 if any will do.
     pub(crate) revision: u32,
+    /// It can allocate much more than the size of its request, so its entry needs a budget.
+    pub(crate) needs_budget: bool,
     /// It takes about the same short time whenever it is called.
     pub is_cheap: bool,
     /// What it is to a transaction.
@@ -286,7 +289,20 @@ fn entry(
     let handler = handler.or_else(|| crate::functions::handler(container, spec.name));
     let (keys, as_read) = (keys_of(spec), as_read(container, spec.name));
     let (is_held, revision) = (is_held(command, container), spec.revision);
-    Entry { number, command, container, keys, as_read, is_held, revision, is_cheap, role, handler }
+    let needs_budget = !matches!(spec.growth, Growth::Proportional);
+    Entry {
+        number,
+        command,
+        container,
+        keys,
+        as_read,
+        is_held,
+        revision,
+        needs_budget,
+        is_cheap,
+        role,
+        handler,
+    }
 }
 
 /// Whether a command changes something beyond this node, as Redis sees it: scripts are kept by each

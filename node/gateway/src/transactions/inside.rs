@@ -25,10 +25,12 @@ pub(crate) fn run_node(
     let Some(handler) = entry.handler else { return };
     session.last_command.set(Some(entry.number));
     let outside = session.in_exec.replace(true);
-    let mut reply = Writer::new(output, session.protocol.get());
+    let mut reply =
+        Writer::new(output, session.protocol.get()).with_limit(gateway.shard.output_bytes_max());
     let outcome = handler(&mut NodeCx { gateway, session }, args, &mut reply);
     session.in_exec.set(outside);
     let error = match outcome {
+        _ if reply.is_truncated() => quoris_engine::error::REPLY_TOO_LARGE,
         Ok(Outcome::Done | Outcome::Pushed) => return,
         Ok(Outcome::Close) => return session.close_after_reply(),
         Ok(Outcome::Later(_) | Outcome::Write(_)) => replies::NOT_IN_EXEC,

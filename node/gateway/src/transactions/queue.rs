@@ -18,6 +18,8 @@ pub(crate) struct Transaction {
     pub(crate) is_held: bool,
     /// One of them needs memory.
     pub(crate) needs_room: bool,
+    /// One of them can allocate much more than the size of its request.
+    pub(crate) needs_budget: bool,
     is_doomed: bool,
     writes: bool,
     reads: bool,

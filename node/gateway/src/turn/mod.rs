@@ -111,8 +111,12 @@ pub(crate) struct Batch {
     proposed: Bytes,
     /// The database that the payload has selected so far.
     db: u16,
-    /// Whom the scripts behind an item run for: commands of the payload that are nobody's.
-    pub(crate) callers: Vec<(u32, Item)>,
+    /// The sum of the upper estimates of what its writes allocate, in bytes.
+    pub(crate) reserved: u64,
+    /// The argument of its last `quoris.budget`.
+    pub(crate) budget: Option<u64>,
+    /// Internal commands of the payload, each with the index of the item that it precedes.
+    pub(crate) internal: Vec<(u32, Item)>,
     /// The last of them, unless that may do everything.
     caller: Vec<u8>,
 }
@@ -144,15 +148,20 @@ impl Batch {
             return;
         }
         self.caller = caller.unwrap_or_default().to_vec();
+        self.add_internal(number, |payload| match caller {
+            Some(caller) => payload.extend_from_slice(caller),
+            None => encode_command(payload, std::iter::once(RIGHTS_OF_SCRIPTS)),
+        });
+    }
+
+    /// Adds an internal command, which has this number in the registry and whose reply is dropped.
+    pub(crate) fn add_internal(&mut self, number: u16, encode: impl FnOnce(&mut Vec<u8>)) {
         let (start, first_span) = (self.payload.len(), self.spans.len());
-        match caller {
-            Some(caller) => self.payload.extend_from_slice(caller),
-            None => encode_command(&mut self.payload, std::iter::once(RIGHTS_OF_SCRIPTS)),
-        }
+        encode(&mut self.payload);
         self.spans.extend(spans_of(&self.payload[start..]));
         self.push(Kind::Write, (number, 0), None, (start, first_span));
         let item = self.items.pop().expect("it was just pushed");
-        self.callers.push((self.items.len() as u32, item));
+        self.internal.push((self.items.len() as u32, item));
     }
 
     /// Adds a command that writes.
@@ -297,8 +306,9 @@ impl Batch {
         self.spans.clear();
         self.items.clear();
         self.shares.clear();
-        self.callers.clear();
+        self.internal.clear();
         self.caller.clear();
+        (self.reserved, self.budget) = (0, None);
         self.proposed = Bytes::new();
         self.times = None;
         self.db = 0;

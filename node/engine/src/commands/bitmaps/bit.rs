@@ -8,7 +8,9 @@ use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
+use crate::growth::Growth;
 use crate::keyspace::StringRef;
+use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 
 /// SETBIT key offset value
@@ -20,7 +22,8 @@ pub(super) const SETBIT: Command = Command {
         "Sets or clears a bit of a string, and returns what it was.",
     )
     .args(&[key("key").access(KeyAccess::UPDATE), integer("offset"), integer("value")])
-    .flags(Flags::DENYOOM),
+    .flags(Flags::DENYOOM)
+    .growth(Growth::Extends(setbit_end)),
     run: Run::Write(setbit),
 };
 
@@ -44,7 +47,7 @@ fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let key = cx.key(&args, 1);
     let (byte, mask) = place(offset);
     let grows = cx.string(&key)?.is_none_or(|string| string.len() <= byte);
-    let found = &mut cx.grow_string(&key, byte + 1)?[byte];
+    let found = &mut cx.extend_string(&key, byte + 1)?[byte];
     let was_on = *found & mask != 0;
     *found = if on { *found | mask } else { *found & !mask };
     if grows || was_on != on {
@@ -52,6 +55,10 @@ fn setbit(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     reply.integer(i64::from(was_on));
     Ok(())
+}
+
+fn setbit_end(settings: &Settings, args: &Args<'_>) -> Option<usize> {
+    Some(place(bit_offset(settings, args.get(2), None).ok()?).0 + 1)
 }
 
 fn getbit(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

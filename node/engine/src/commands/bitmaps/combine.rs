@@ -10,6 +10,7 @@ use crate::commands::options;
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::growth::Growth;
 use crate::keyspace::{StringRef, StringValue, Value};
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, token};
 
@@ -39,7 +40,8 @@ pub(super) const BITOP: Command = Command {
         key("key").multiple().access(KeyAccess::READ),
     ])
     .complexity("O(N)")
-    .flags(Flags::DENYOOM),
+    .flags(Flags::DENYOOM)
+    .growth(Growth::Copies),
     run: Run::Write(bitop),
 };
 
@@ -52,10 +54,12 @@ fn bitop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         .map(|word| Ok(cx.string(&cx.key(&args, word))?.unwrap_or(StringRef::Bytes(b""))))
         .collect::<Result<Vec<_>>>()?;
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    cx.check_transient(core::iter::once(len))?;
     let mut all = Combination::new(operation, len);
     sources.iter().for_each(|source| source.with_bytes(|bytes| all.add(bytes)));
     let result = sources[0].with_bytes(|first| all.finish(first));
 
+    cx.charge(len)?;
     let destination = cx.key(&args, 2);
     if len > 0 {
         cx.put(&destination, Value::String(StringValue::Bytes(result)), Expiry::Clear);

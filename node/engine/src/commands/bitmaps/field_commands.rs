@@ -11,6 +11,7 @@ use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result, SYNTAX};
+use crate::growth::Growth;
 use crate::keyspace::StringRef;
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
@@ -62,7 +63,8 @@ pub(super) const BITFIELD: Command = Command {
         .optional(),
     ])
     .complexity("O(1) for each subcommand")
-    .flags(Flags::DENYOOM),
+    .flags(Flags::DENYOOM)
+    .growth(Growth::Extends(bitfield_end)),
     run: Run::Write(bitfield),
 };
 
@@ -105,13 +107,12 @@ fn bitfield(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     let steps = parse(cx.settings(), &args)?;
     let key = cx.key(&args, 1);
     let old = cx.string(&key)?;
-    let writes = steps.iter().filter(|step| step.change.is_some());
-    let Some(end) = writes.map(|step| step.field.end_byte()).max() else {
+    let Some(end) = written_end(&steps) else {
         load_all(old, &steps, reply);
         return Ok(());
     };
     let mut changed = old.is_none_or(|string| string.len() < end);
-    let bytes = cx.grow_string(&key, end)?;
+    let bytes = cx.extend_string(&key, end)?;
     reply.array(steps.len());
     for step in steps {
         let old = step.field.load(bytes);
@@ -131,6 +132,15 @@ fn bitfield(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
         cx.changed(&key, EventClass::String, "setbit");
     }
     Ok(())
+}
+
+/// The length that the string needs for the steps that write; `None` if all of them only read.
+fn written_end(steps: &[Step]) -> Option<usize> {
+    steps.iter().filter(|step| step.change.is_some()).map(|step| step.field.end_byte()).max()
+}
+
+fn bitfield_end(settings: &Settings, args: &Args<'_>) -> Option<usize> {
+    written_end(&parse(settings, args).ok()?)
 }
 
 fn bitfield_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {

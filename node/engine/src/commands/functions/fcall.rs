@@ -9,6 +9,7 @@ use crate::commands::scripts::eval::{read, write};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::functions::Functions;
+use crate::growth::Growth;
 use crate::scripting::{Parameters, Script};
 use crate::spec::{Arg, Flags, Group, Spec, integer, key, string};
 
@@ -34,7 +35,8 @@ pub(super) const FCALL: Command = Command {
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)
-        .differs(KEPT_NOTHING),
+        .differs(KEPT_NOTHING)
+        .growth(Growth::Unknown),
     run: Run::Write(fcall),
 };
 

@@ -9,7 +9,10 @@ use super::search_commands::{COUNT, ORDER, SEARCH_COST, WITH_DISTANCE, WITH_HASH
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
-use crate::spec::{Arg, Flags, Group, KeyAccess, KeySpec, Spec, double, key, one_of, string};
+use crate::growth::Growth;
+use crate::spec::{
+    Arg, Flags, Group, KeyAccess, KeySpec, OptionWords, Spec, double, key, one_of, string,
+};
 
 const STORE: Arg =
     one_of("store", &[key("storekey").after("STORE"), key("storedistkey").after("STOREDIST")])
@@ -56,7 +59,8 @@ pub(super) const GEORADIUS: Command = Command {
     )
     .args(&grammar::<11>(POINT))
     .keys(key_specs(6))
-    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+    .growth(Growth::Unknown),
     run: Run::Write(georadius),
 };
 
@@ -70,7 +74,8 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
     )
     .args(&grammar::<10>(MEMBER))
     .keys(key_specs(5))
-    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+    .growth(Growth::Unknown),
     run: Run::Write(georadiusbymember),
 };
 
@@ -94,12 +99,14 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
     run: Run::Read(georadiusbymember_ro),
 };
 
-/// The sorted set, and where results may go; options begin at word `options`.
-const fn key_specs(options: usize) -> [Option<KeySpec>; 3] {
+/// The sorted set, and where results may go; options begin at word `from`.
+const fn key_specs(from: usize) -> [Option<KeySpec>; 3] {
+    let store = OptionWords::new("STORE", from, &[("COUNT", 1), ("STOREDIST", 1)]);
+    let distances = OptionWords::new("STOREDIST", from, &[("COUNT", 1), ("STORE", 1)]);
     [
         Some(KeySpec::single(1).access(KeyAccess::READ)),
-        Some(KeySpec::behind("STORE", options).access(KeyAccess::OVERWRITE)),
-        Some(KeySpec::behind("STOREDIST", options).access(KeyAccess::OVERWRITE)),
+        Some(KeySpec::behind(store).access(KeyAccess::OVERWRITE)),
+        Some(KeySpec::behind(distances).access(KeyAccess::OVERWRITE)),
     ]
 }
 

@@ -12,6 +12,7 @@ use crate::command::Args;
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::Result;
+use crate::growth::SORTED_SET_OVERHEAD;
 use crate::keyspace::Value;
 use crate::types::geohash::{Point, Reach, Shape, cover};
 use crate::types::{Ranked, SortedSet, SortedSetTuning};
@@ -104,6 +105,8 @@ pub(super) fn read_or_store(
     let mut stored = SortedSet::default();
     if let (Some(set), Some(target)) = (set, query.target) {
         let results = search(set, &target, &query);
+        let sizes = results.found.iter().map(|found| found.name_len + SORTED_SET_OVERHEAD);
+        cx.charge(sizes.sum())?;
         for found in &results.found {
             let distance = found.distance_m / target.unit_m;
             let score = if destination.distances { distance } else { found.score };

@@ -8,6 +8,7 @@ use super::search;
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
+use crate::growth::Growth;
 use crate::spec::{
     Arg, Flags, Group, KeyAccess, Spec, block, double, integer, key, one_of, string, token,
 };
@@ -73,7 +74,8 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
         token("storedist", "STOREDIST").optional(),
     ])
     .complexity("O(log N + M log M) where M is the number of places in the area looked at")
-    .flags(Flags::DENYOOM),
+    .flags(Flags::DENYOOM)
+    .growth(Growth::Selects),
     run: Run::Write(geosearchstore),
 };
 

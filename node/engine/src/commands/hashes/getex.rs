@@ -10,6 +10,7 @@ use crate::commands::expiry_options::{LIFETIME_OR_KEEPTTL, LIFETIME_OR_PERSIST};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
+use crate::growth::{Growth, text_len};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 use crate::types::Hash;
 use crate::version::REDIS_8_8;
@@ -25,7 +26,8 @@ pub(super) const HGETEX: Command = Command {
     )
     .args(&[key("key").access(KeyAccess::UPDATE), LIFETIME_OR_PERSIST, FIELDS])
     .complexity("O(N) where N is the number of specified fields")
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(Growth::Unknown),
     run: Run::Write(hgetex),
 };
 
@@ -59,6 +61,11 @@ fn hgetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let options = Options::parse(cx, &args, &GETTING)?;
     let expiry = options.expiry.unwrap_or(Expiry::Keep);
     let named = args.within(options.named);
+    if named.len() > 1
+        && let Some(hash) = cx.get::<Hash>(&key)?
+    {
+        cx.check_transient(named.clone().filter_map(|it| hash.at(now_ms).get(it)).map(text_len))?;
+    }
     reply.array(named.len());
     let Some(hash) = cx.hash_mut(&key, named.clone())? else {
         named.for_each(|_| reply.null());

@@ -7,7 +7,7 @@ use quoris_resp::Writer;
 use crate::command::{Args, Command, Run};
 use crate::commands::{elements, options};
 use crate::context::ReadCx;
-use crate::error::{OUT_OF_RANGE, Result, SYNTAX};
+use crate::error::{OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
 use crate::spec::{Group, Spec, block, integer, key, token};
 use crate::types::Element;
 
@@ -54,6 +54,9 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     }
     let (indexes, most) = if count < 0 {
         let count = options::sample_count(count)?;
+        if count * size_of::<usize>() > reply.remaining() {
+            return Err(REPLY_TOO_LARGE);
+        }
         let indexes = (0..count).map(|_| cx.random_below(fields.len())).collect::<Vec<_>>();
         (indexes, elements::repeated_bytes_max(cx.settings()))
     } else {
@@ -84,7 +87,7 @@ fn write<'a>(
         if with_values {
             elements::write(reply, value);
         }
-        if reply.mark() - start > most {
+        if elements::exceeds(reply, start, most) {
             return Err(OUT_OF_RANGE);
         }
     }

@@ -7,7 +7,9 @@ use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::Result;
+use crate::growth::Growth;
 use crate::keyspace::Key;
+use crate::keyspace::StringRef;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key, string};
 use crate::types::hyperloglog::{self, HyperLogLog, RegisterEncoding, Union};
 
@@ -33,7 +35,8 @@ pub(super) const PFMERGE: Command = Command {
         key("sourcekey").multiple().optional().access(KeyAccess::READ),
     ])
     .complexity("O(N) for N sources")
-    .flags(Flags::DENYOOM),
+    .flags(Flags::DENYOOM)
+    .growth(Growth::Selects),
     run: Run::Write(pfmerge),
 };
 
@@ -93,6 +96,7 @@ fn pfmerge(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         sketch.raise(index, *value, sparse_bytes_max)?;
     }
     sketch.mark_stale();
+    cx.charge(sketch.as_bytes().len().saturating_sub(cx.string(&key)?.map_or(0, StringRef::len)))?;
     store(cx, &key, &sketch)?;
     // Merging is adding many elements at once, and announced as such.
     cx.changed(&key, EventClass::String, "pfadd");

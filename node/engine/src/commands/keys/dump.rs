@@ -6,10 +6,12 @@ use crate::command::{Args, Command, Run};
 use crate::commands::options::{integer as parse_integer, is};
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
-use crate::error::{CommandError, Result, SYNTAX};
-use crate::keyspace::Rebuild;
+use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
+use crate::growth::Growth;
+use crate::keyspace::{Rebuild, Value};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
+use crate::version::RESOURCE_LIMITS;
 
 /// DUMP key
 pub(super) const DUMP: Command = Command {
@@ -36,7 +38,8 @@ pub(super) const RESTORE: Command = Command {
         .differs("`IDLETIME` and `FREQ` are checked and not used: how often a key is used is each node's own knowledge.")
         .flags(Flags::DENYOOM)
         .categories(Categories::DANGEROUS)
-        .complexity("O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of Redis objects composing the value and M their average size."),
+        .complexity("O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of Redis objects composing the value and M their average size.")
+    .growth(Growth::Unknown),
     run: Run::Write(restore),
 };
 
@@ -48,7 +51,8 @@ pub(super) const RESTORE_ASKING: Command = Command {
         .args(RESTORE.spec.args)
         .flags(Flags::DENYOOM.or(Flags::ASKING))
         .categories(Categories::DANGEROUS.or(Categories::KEYSPACE))
-        .complexity(RESTORE.spec.complexity),
+        .complexity(RESTORE.spec.complexity)
+        .growth(Growth::Unknown),
     run: Run::Write(restore),
 };
 
@@ -111,10 +115,17 @@ fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     }
     let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
     let rebuild = Rebuild::new(cx.hasher());
-    let loaded = rdb::restore(args.get(3), &rebuild).map_err(|error| match error {
+    let loaded = rdb::restore(args.get(3), &rebuild, cx.budget());
+    let (loaded, expanded) = loaded.map_err(|error| match error {
+        RdbError::TooLarge => OUT_OF_MEMORY,
         RdbError::Version(_) | RdbError::Checksum => FOREIGN,
         _ => BAD_DATA,
     })?;
+    if matches!(&loaded.value, Value::Stream(stream) if !cx.knows(RESOURCE_LIMITS) && stream.is_irregular())
+    {
+        return Err(BAD_DATA);
+    }
+    cx.charge(expanded)?;
     let expiry = match (ttl, options.absolute) {
         (0, _) => Expiry::Clear,
         (at_ms, true) => Expiry::At(at_ms),

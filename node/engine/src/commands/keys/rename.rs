@@ -7,6 +7,7 @@ use crate::commands::options::{int32, is};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{DB_OUT_OF_RANGE, NO_SUCH_KEY, Result, SAME_OBJECT, SYNTAX};
+use crate::growth::{Growth, logical_bytes};
 use crate::keyspace::{Entry, Key};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, token};
 
@@ -35,7 +36,8 @@ pub(super) const COPY: Command = Command {
             token("replace", "REPLACE").optional(),
         ])
         .flags(Flags::DENYOOM)
-        .complexity("O(N) worst case for collections, where N is the number of nested items. O(1) for string values."),
+        .complexity("O(N) worst case for collections, where N is the number of nested items. O(1) for string values.")
+    .growth(Growth::Copies),
     run: Run::Write(copy),
 };
 
@@ -102,21 +104,22 @@ fn copy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     if db == cx.db() && from.bytes == to.bytes {
         return Err(SAME_OBJECT);
     }
-    let Some((value, expiry)) = cx.copy_of(&from) else {
+    let free = replace || cx.in_database(db).entry(&to).is_none();
+    if free {
+        cx.charge(cx.value(&from).map_or(0, logical_bytes))?;
+    }
+    let Some((value, expiry)) = free.then(|| cx.copy_of(&from)).flatten() else {
         reply.integer(0);
         return Ok(());
     };
     let raw = cx.entry(&from).is_some_and(Entry::is_raw);
     let blessed = cx.entry(&from).is_some_and(Entry::is_blessed);
     let mut target = cx.in_database(db);
-    let free = replace || target.entry(&to).is_none();
-    if free {
-        target.put_anew(&to, value, expiry);
-        target.mark_raw(&to, raw);
-        target.bless(&to, blessed);
-        target.changed(&to, EventClass::Generic, "copy_to");
-    }
-    reply.integer(i64::from(free));
+    target.put_anew(&to, value, expiry);
+    target.mark_raw(&to, raw);
+    target.bless(&to, blessed);
+    target.changed(&to, EventClass::Generic, "copy_to");
+    reply.integer(1);
     Ok(())
 }
 

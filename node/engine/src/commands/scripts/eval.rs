@@ -8,6 +8,7 @@ use quoris_resp::Writer;
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
+use crate::growth::Growth;
 use crate::scripting::{
     FOLLOWER, Parameters, Reading, ReadsBecause, Script, ScriptFlags, ScriptHost, Sha, Writing,
 };
@@ -28,7 +29,8 @@ pub(super) const EVAL: Command = Command {
     spec: Spec::new("eval", Group::Scripting, "2.6.0", "Runs a script.")
         .args(&[string("script"), REST[0], REST[1], REST[2]])
         .complexity("Depends on the script that is executed.")
-        .flags(FLAGS),
+        .flags(FLAGS)
+        .growth(Growth::Unknown),
     run: Run::Write(eval),
 };
 
@@ -37,7 +39,8 @@ pub(super) const EVALSHA: Command = Command {
     spec: Spec::new("evalsha", Group::Scripting, "2.6.0", "Runs a script of the cache.")
         .args(&[string("sha1"), REST[0], REST[1], REST[2]])
         .complexity("Depends on the script that is executed.")
-        .flags(FLAGS),
+        .flags(FLAGS)
+        .growth(Growth::Unknown),
     run: Run::Write(evalsha),
 };
 

@@ -5,6 +5,7 @@
 
 use alloc::vec::Vec;
 
+use crate::growth::{Meter, SET_OVERHEAD, text_len};
 use crate::types::{Element, Members, Set, SetLimits};
 
 /// What to make of several sets.
@@ -44,10 +45,19 @@ impl Operation {
 
     /// The result as a set, in which members keep their deadlines: of several, the nearest in an
     /// intersection, and otherwise the last. `seed` is that of the shard's hashes.
-    pub fn collect(self, sets: &[Option<Members<'_>>], limits: &SetLimits, seed: [u8; 16]) -> Set {
+    /// The result is incomplete if `meter` exceeds its limit.
+    pub fn collect(
+        self,
+        sets: &[Option<Members<'_>>],
+        limits: &SetLimits,
+        seed: [u8; 16],
+        meter: &mut Meter,
+    ) -> Set {
         let mut result = Set::default();
         self.for_each(sets, limits, |member| {
-            result.insert(member, limits);
+            if meter.add(text_len(member) + SET_OVERHEAD) {
+                result.insert(member, limits);
+            }
         });
         let timed: Vec<_> = sets.iter().flatten().filter(|set| set.set().is_timed()).collect();
         if timed.is_empty() {

@@ -12,6 +12,7 @@ use crate::commands::elements;
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::Result;
+use crate::growth::{Growth, Meter};
 use crate::keyspace::Value;
 use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 use crate::types::SetLimits;
@@ -51,7 +52,8 @@ pub(super) const SINTERSTORE: Command = Command {
             key("key").multiple().access(KeyAccess::READ),
         ])
         .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
-        .flags(Flags::DENYOOM),
+        .flags(Flags::DENYOOM)
+        .growth(Growth::Selects),
     run: Run::Write(sinterstore),
 };
 
@@ -63,7 +65,8 @@ pub(super) const SUNIONSTORE: Command = Command {
             key("key").multiple().access(KeyAccess::READ),
         ])
         .complexity("O(N) where N is the number of members of all sets")
-        .flags(Flags::DENYOOM),
+        .flags(Flags::DENYOOM)
+        .growth(Growth::Selects),
     run: Run::Write(sunionstore),
 };
 
@@ -75,7 +78,8 @@ pub(super) const SDIFFSTORE: Command = Command {
             key("key").multiple().access(KeyAccess::READ),
         ])
         .complexity("O(N) where N is the number of members of all sets")
-        .flags(Flags::DENYOOM),
+        .flags(Flags::DENYOOM)
+        .growth(Growth::Selects),
     run: Run::Write(sdiffstore),
 };
 
@@ -130,7 +134,9 @@ fn store(
 ) -> Result {
     let sets = (2..args.len()).map(|word| cx.members(&cx.key(args, word)));
     let sets = sets.collect::<Result<Vec<_>>>()?;
-    let result = operation.collect(&sets, &limits(cx), cx.hasher().seed());
+    let mut meter = Meter::new(cx.budget());
+    let result = operation.collect(&sets, &limits(cx), cx.hasher().seed(), &mut meter);
+    cx.charge(meter.total()?)?;
     let destination = cx.key(args, 1);
     reply.count(result.len());
     if result.is_empty() {

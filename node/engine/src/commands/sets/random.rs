@@ -8,7 +8,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::{elements, options};
 use crate::context::{ReadCx, WriteCx};
 use crate::effects::EventClass;
-use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, Result, SYNTAX};
+use crate::error::{MUST_BE_POSITIVE, OUT_OF_RANGE, REPLY_TOO_LARGE, Result, SYNTAX};
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::types::Set;
 use crate::version::CORNERS;
@@ -95,6 +95,9 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let mut most = usize::MAX;
     let indexes = if count < 0 {
         let count = options::sample_count(count)?;
+        if count * size_of::<usize>() > reply.remaining() {
+            return Err(REPLY_TOO_LARGE);
+        }
         most = elements::repeated_bytes_max(cx.settings());
         (0..count).map(|_| cx.random_below(set.len())).collect::<Vec<_>>()
     } else if count < set.len() as i64 {
@@ -106,7 +109,7 @@ fn srandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     reply.array(indexes.len());
     for member in set.at(indexes.into_iter()) {
         elements::write(reply, member);
-        if reply.mark() - start > most {
+        if elements::exceeds(reply, start, most) {
             return Err(OUT_OF_RANGE);
         }
     }

@@ -11,6 +11,7 @@ use crate::command::Args;
 use crate::commands::options;
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, NOT_INTEGER, Result, SYNTAX, WRONG_TYPE};
+use crate::growth::{Meter, SORTED_SET_OVERHEAD};
 use crate::keyspace::{Key, ValueRef};
 use crate::types::{Members, SortedSet};
 use crate::version::{NOT_YET, REDIS_8_8};
@@ -227,35 +228,54 @@ impl Request {
     }
 
     /// The members of the result with their scores, in no particular order but a defined one.
-    pub fn evaluate(&self, cx: &impl Sources, args: &Args<'_>) -> Result<Vec<(Vec<u8>, f64)>> {
+    ///
+    /// # Errors
+    /// `-OOM` if they exceed the limit of `meter`.
+    pub fn evaluate(
+        &self,
+        cx: &impl Sources,
+        args: &Args<'_>,
+        meter: &mut Meter,
+    ) -> Result<Vec<(Vec<u8>, f64)>> {
         let mut sources = Vec::with_capacity(self.weights.len());
         for (word, weight) in self.keys.clone().zip(&self.weights) {
             sources.push((source(cx, args, word)?, *weight));
         }
-        Ok(match self.operation {
-            Operation::Union => self.union(&sources),
-            Operation::Intersection => self.intersection(sources),
-            Operation::Difference => difference(&sources),
-        })
+        let fits = |member: &[u8]| meter.add(member.len() + SORTED_SET_OVERHEAD);
+        let found = match self.operation {
+            Operation::Union => self.union(&sources, fits),
+            Operation::Intersection => self.intersection(sources, fits),
+            Operation::Difference => difference(&sources, fits),
+        };
+        meter.total().map(|_| found)
     }
 
-    fn union(&self, sources: &[(Source<'_>, f64)]) -> Vec<(Vec<u8>, f64)> {
+    fn union(
+        &self,
+        sources: &[(Source<'_>, f64)],
+        mut fits: impl FnMut(&[u8]) -> bool,
+    ) -> Vec<(Vec<u8>, f64)> {
         let mut found = BTreeMap::<Vec<u8>, f64>::new();
         for (source, weight) in sources {
             source.visit(|member, score| {
                 let score = self.aggregate.weighed(score, *weight);
                 match found.get_mut(member) {
                     Some(sum) => *sum = self.aggregate.of(*sum, score),
-                    None => {
+                    None if fits(member) => {
                         found.insert(member.to_vec(), score);
                     }
+                    None => {}
                 }
             });
         }
         found.into_iter().collect()
     }
 
-    fn intersection(&self, mut sources: Vec<(Source<'_>, f64)>) -> Vec<(Vec<u8>, f64)> {
+    fn intersection(
+        &self,
+        mut sources: Vec<(Source<'_>, f64)>,
+        mut fits: impl FnMut(&[u8]) -> bool,
+    ) -> Vec<(Vec<u8>, f64)> {
         sources.sort_by_key(|(source, _)| source.len());
         let (smallest, weight) = sources[0];
         let mut found = Vec::new();
@@ -268,16 +288,20 @@ impl Request {
                 let score = self.aggregate.weighed(source.score(member)?, *weight);
                 Some(self.aggregate.of(sum, score))
             });
-            found.extend(all.map(|score| (member.to_vec(), score)));
+            found.extend(all.filter(|_| fits(member)).map(|score| (member.to_vec(), score)));
         });
         found
     }
 }
 
-fn difference(sources: &[(Source<'_>, f64)]) -> Vec<(Vec<u8>, f64)> {
+fn difference(
+    sources: &[(Source<'_>, f64)],
+    mut fits: impl FnMut(&[u8]) -> bool,
+) -> Vec<(Vec<u8>, f64)> {
     let mut found = Vec::new();
+    let others: Vec<_> = sources[1..].iter().filter(|(other, _)| other.len() > 0).collect();
     sources[0].0.visit(|member, score| {
-        if sources[1..].iter().all(|(other, _)| other.score(member).is_none()) {
+        if others.iter().all(|(other, _)| other.score(member).is_none()) && fits(member) {
             found.push((member.to_vec(), score));
         }
     });

@@ -11,6 +11,7 @@ use super::{write_header, write_pair};
 use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::Result;
+use crate::growth::{Growth, Meter};
 use crate::spec::{Arg, Flags, Group, KeyAccess, Spec, double, integer, key, one_of, token};
 use crate::types::{SortedSet, SortedSetTuning};
 
@@ -91,7 +92,8 @@ pub(super) const ZUNIONSTORE: Command = Command {
     spec: Spec::new("zunionstore", Group::SortedSet, "2.0.0", "Stores the union of sorted sets.")
         .args(&[DESTINATION, NUMKEYS, KEYS, WEIGHTS, AGGREGATE])
         .complexity(UNION_COST)
-        .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS)),
+        .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+        .growth(Growth::Selects),
     run: Run::Write(zunionstore),
 };
 
@@ -105,7 +107,8 @@ pub(super) const ZINTERSTORE: Command = Command {
     )
     .args(&[DESTINATION, NUMKEYS, KEYS, WEIGHTS, AGGREGATE])
     .complexity(INTER_COST)
-    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+    .growth(Growth::Selects),
     run: Run::Write(zinterstore),
 };
 
@@ -119,7 +122,8 @@ pub(super) const ZDIFFSTORE: Command = Command {
     )
     .args(&[DESTINATION, NUMKEYS, KEYS])
     .complexity(DIFF_COST)
-    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+    .growth(Growth::Selects),
     run: Run::Write(zdiffstore),
 };
 
@@ -143,7 +147,7 @@ fn answer(
     grammar: Grammar,
 ) -> Result {
     let request = Request::parse(cx, &args, 1, operation, grammar)?;
-    let mut found = request.evaluate(cx, &args)?;
+    let mut found = request.evaluate(cx, &args, &mut Meter::new(reply.remaining()))?;
     found.sort_by(by_score);
     write_header(reply, found.len(), request.with_scores);
     for (member, score) in &found {
@@ -159,7 +163,8 @@ fn by_score(one: &(Vec<u8>, f64), other: &(Vec<u8>, f64)) -> Ordering {
 
 fn zintercard(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let request = Request::parse(cx, &args, 1, Operation::Intersection, CARD)?;
-    reply.count(request.evaluate(cx, &args)?.len());
+    let found = request.evaluate(cx, &args, &mut Meter::new(reply.remaining()))?;
+    reply.count(found.len());
     Ok(())
 }
 
@@ -186,7 +191,10 @@ fn keep(
     let request = Request::parse(cx, &args, 2, operation, grammar)?;
     let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
     let mut result = SortedSet::default();
-    for (member, score) in request.evaluate(cx, &args)? {
+    let mut meter = Meter::new(cx.budget());
+    let found = request.evaluate(cx, &args, &mut meter)?;
+    cx.charge(meter.total()?)?;
+    for (member, score) in found {
         result.insert(&member, score, &tuning);
     }
     reply.count(result.len());

@@ -77,7 +77,7 @@ fn zrandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         for _ in 0..count {
             let (member, score) = member_at(set, cx.random_below(set.len()));
             write(reply, member, score);
-            if reply.mark() - start > most {
+            if elements::exceeds(reply, start, most) {
                 return Err(OUT_OF_RANGE);
             }
         }

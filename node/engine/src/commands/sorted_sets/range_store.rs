@@ -9,6 +9,7 @@ use crate::command::{Args, Command, Run};
 use crate::context::{Expiry, WriteCx};
 use crate::effects::EventClass;
 use crate::error::Result;
+use crate::growth::{Growth, Meter, SORTED_SET_OVERHEAD};
 use crate::keyspace::{Key, Value};
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, integer, key, one_of, string, token};
 use crate::types::{SortedSet, SortedSetTuning};
@@ -31,7 +32,8 @@ pub(super) const ZRANGESTORE: Command = Command {
         block("limit", &[integer("offset"), integer("count")]).after("LIMIT").optional(),
     ])
     .complexity("O(log N + M log M) where M is the number of members stored")
-    .flags(Flags::DENYOOM),
+    .flags(Flags::DENYOOM)
+    .growth(Growth::Selects),
     run: Run::Write(zrangestore),
 };
 
@@ -39,11 +41,15 @@ fn zrangestore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
     let range = Range::parse(&args, 3, Grammar { by: None, reversed: None, scores: false })?;
     let tuning = SortedSetTuning::new(cx.settings(), cx.hasher());
     let mut stored = SortedSet::default();
+    let mut meter = Meter::new(cx.budget());
     if let Some(source) = cx.get::<SortedSet>(&cx.key(&args, 2))? {
         range.visit(source, |member, score| {
-            stored.insert(member, score, &tuning);
+            if meter.add(member.len() + SORTED_SET_OVERHEAD) {
+                stored.insert(member, score, &tuning);
+            }
         });
     }
+    cx.charge(meter.total()?)?;
     reply.count(stored.len());
     store(cx, &cx.key(&args, 1), stored, "zrangestore");
     Ok(())

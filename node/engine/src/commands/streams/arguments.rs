@@ -4,6 +4,7 @@ use quoris_resp::Writer;
 
 use crate::commands::elements;
 use crate::error::{CommandError, Result};
+use crate::growth::text_len;
 use crate::types::stream::{Entry, StreamId};
 
 const INVALID_ID: CommandError =
@@ -127,6 +128,11 @@ pub(super) fn write_entries<'a>(reply: &mut Writer<'_>, entries: impl Iterator<I
         count += 1;
     }
     reply.close_array(begun, count);
+}
+
+/// Approximate bytes of the reply that [`write_entry`] writes.
+pub(super) fn reply_bytes(entry: &Entry<'_>) -> usize {
+    32 + entry.pairs().map(|(field, value)| text_len(field) + text_len(value) + 16).sum::<usize>()
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::commands::options;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
+use crate::growth::Growth;
 use crate::keyspace::Key;
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, integer, key, string, token, unix_time,
@@ -43,7 +44,8 @@ pub(super) const XCLAIM: Command = Command {
     ])
     .tips(&["nondeterministic_output"])
     .complexity("O(log N) with N being the number of messages in the PEL of the consumer group.")
-    .flags(Flags::FAST),
+    .flags(Flags::FAST)
+    .growth(Growth::Unknown),
     run: Run::Write(xclaim),
 };
 
@@ -147,6 +149,13 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     let now_ms = cx.stamp_ms() as i64;
     let options = Options::parse(&args, now_ms)?;
+    if options.ids.len() > 1
+        && !options.just_id
+        && let Some(stream) = cx.get::<Stream>(&key)?
+    {
+        let entries = options.ids.iter().filter_map(|id| stream.get(*id));
+        cx.check_transient(entries.map(|entry| arguments::reply_bytes(&entry)))?;
+    }
     meet(cx, &key, name, consumer)?;
     let stream = cx.get_mut::<Stream>(&key)?.expect("it was just seen");
     let mut changed = false;

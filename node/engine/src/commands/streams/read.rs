@@ -11,7 +11,7 @@ use crate::commands::elements::{REPEATED, Repeated};
 use crate::context::ReadCx;
 use crate::error::{CommandError, Result};
 use crate::spec::{
-    Begin, Find, Flags, Group, KeyAccess, KeySpec, Spec, block, integer, key, string,
+    Begin, Find, Flags, Group, KeyAccess, KeySpec, OptionWords, Spec, block, integer, key, string,
 };
 use crate::types::Stream;
 use crate::types::stream::StreamId;
@@ -36,10 +36,11 @@ const NOT_HERE: CommandError = CommandError::fixed(
      <consumer> option.",
 );
 
-/// The first half of what stands behind `STREAMS`, searched for from word `from` on.
-pub(super) const fn streams_from(from: usize) -> KeySpec {
+/// The first half of what stands behind `STREAMS`, which cannot come before word `earliest`.
+pub(super) const fn streams_from(earliest: usize) -> KeySpec {
+    let others = &[("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1), ("GROUP", 2)];
     KeySpec {
-        begin: Begin::Keyword("STREAMS", from),
+        begin: Begin::Keyword(OptionWords { word: "STREAMS", from: 1, earliest, others }),
         find: Find::Range { last: -1, step: 1, limit: 2 },
         access: KeyAccess::UNSTATED,
     }

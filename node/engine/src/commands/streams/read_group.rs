@@ -1,5 +1,6 @@
 //! Reading as a consumer of a group.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -13,6 +14,8 @@ use crate::command::{Args, Command, Run};
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{CommandError, Result};
+use crate::growth::{Growth, Meter, PENDING_BYTES};
+use crate::keyspace::Key;
 use crate::spec::{
     Flags, Group as CommandGroup, KeyAccess, Spec, block, integer, key, string, token,
 };
@@ -39,7 +42,8 @@ pub(super) const XREADGROUP: Command = Command {
     ])
     .keys([Some(streams_from(4).access(KeyAccess::READ)), None, None])
     .complexity("O(log(N)+M) for each stream, where N is the number of entries and M that of entries returned")
-    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
+    .growth(Growth::Unknown),
     run: Run::Write(xreadgroup),
 };
 
@@ -110,6 +114,7 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
         }
         wanted.push((key, From::parse(args.get(reading.id_of(word)))?));
     }
+    reader.charge(cx, &wanted)?;
     let begun = reply.open();
     let mut answered = 0;
     for (key, from) in wanted {
@@ -162,6 +167,34 @@ enum Delivery {
 }
 
 impl Reader<'_> {
+    /// Charges the pending entries that the request creates, and checks that its reply fits. A stream
+    /// that is named again may return everything that is pending in it again.
+    fn charge(&self, cx: &mut WriteCx<'_>, wanted: &[(Key<'_>, From)]) -> Result {
+        let (mut meter, mut created, mut seen) = (Meter::new(cx.budget()), 0, BTreeSet::new());
+        for (key, from) in wanted {
+            let stream = cx.get::<Stream>(key)?.expect("it was just seen");
+            let group = stream.group(self.group).expect("it was just seen");
+            let is_repeated = wanted.len() > 1 && !seen.insert(key.bytes);
+            if is_repeated {
+                let pending = group.pending().keys().take(self.count);
+                for id in pending {
+                    meter.add(stream.get(*id).map_or(32, |entry| arguments::reply_bytes(&entry)));
+                }
+            }
+            let is_new = matches!(from, From::New);
+            if let Some(start) = group.last_id.next().filter(|_| is_new || is_repeated) {
+                for entry in stream.range(start, StreamId::MAX).take(self.count) {
+                    if is_repeated {
+                        meter.add(arguments::reply_bytes(&entry));
+                    }
+                    created += usize::from(is_new && !self.no_ack);
+                }
+            }
+            meter.total()?;
+        }
+        cx.charge(created * PENDING_BYTES)
+    }
+
     /// What there is for the consumer. Its history is an answer even if it is empty.
     fn plan(&self, stream: &mut Stream, from: From) -> Option<Delivery> {
         match (from, self.claim_idle_ms) {

@@ -42,6 +42,9 @@ const TOO_LONG: CommandError = CommandError::fixed(
     "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
 );
 
+const NO_MEMORY: CommandError =
+    CommandError::fixed("ERR Insufficient memory, failed allocating transient memory for LCS");
+
 #[derive(Default)]
 struct Options {
     len: bool,
@@ -82,6 +85,9 @@ fn lcs(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let cells = (one.len() as u64 + 1) * (two.len() as u64 + 1);
     if cells.saturating_mul(4) > cx.settings().string_bytes_max {
         return Err(TOO_LONG);
+    }
+    if cells * 4 > reply.remaining() as u64 {
+        return Err(NO_MEMORY);
     }
     let found = common(&one, &two);
     if options.idx {

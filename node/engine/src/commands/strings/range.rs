@@ -8,7 +8,9 @@ use crate::context::ReadCx;
 use crate::context::WriteCx;
 use crate::effects::EventClass;
 use crate::error::{OFFSET_OUT_OF_RANGE, Result, STRING_TOO_LONG};
+use crate::growth::Growth;
 use crate::keyspace::StringRef;
+use crate::settings::Settings;
 use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, string};
 
 /// APPEND key value
@@ -23,7 +25,8 @@ pub(super) const APPEND: Command = Command {
 pub(super) const SETRANGE: Command = Command {
     spec: Spec::new("setrange", Group::String, "2.2.0", "Overwrites a part of a string.")
         .args(&[key("key").access(KeyAccess::MODIFY), integer("offset"), string("value")])
-        .flags(Flags::DENYOOM),
+        .flags(Flags::DENYOOM)
+        .growth(Growth::Extends(setrange_end)),
     run: Run::Write(setrange),
 };
 
@@ -71,10 +74,16 @@ fn setrange(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     }
     let end = offset.checked_add(piece.len()).ok_or(STRING_TOO_LONG)?;
     check_len(cx, end)?;
-    cx.grow_string(&key, end)?[offset..end].copy_from_slice(piece);
+    cx.extend_string(&key, end)?[offset..end].copy_from_slice(piece);
     cx.changed(&key, EventClass::String, "setrange");
     reply.count(old.max(end));
     Ok(())
+}
+
+fn setrange_end(settings: &Settings, args: &Args<'_>) -> Option<usize> {
+    let offset = usize::try_from(parse_integer(args.get(2)).ok()?).ok()?;
+    let end = offset.checked_add(args.get(3).len())?;
+    (end > offset && end as u64 <= settings.string_bytes_max).then_some(end)
 }
 
 fn check_len(cx: &WriteCx<'_>, len: usize) -> Result {

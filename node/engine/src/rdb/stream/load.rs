@@ -46,21 +46,20 @@ pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream,
     Ok(stream)
 }
 
-/// Reads a node, and puts it behind those of a stream, whose last id is that of its last entry, deleted
-/// or not.
+/// Reads a node and appends it to a stream, whose last id becomes that of its last live entry.
 pub(super) fn load_next_node(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), RdbError> {
     let master = (*input.string()?).try_into().map_err(|_| BAD_NODE)?;
     let master = StreamId::from_bytes(master);
-    if !stream.is_empty() && stream.last_id() >= master {
-        return Err(BAD_NODE);
-    }
     let packed = input.string()?;
+    // A decoded element is many times larger than a short encoded one.
+    if packed.len() > 1 << 20
+        && listpack::Elements::new(&packed)?.map_while(Result::ok).count()
+            > input.expansion_left / size_of::<Element>()
+    {
+        return Err(RdbError::TooLarge);
+    }
     let elements: Vec<_> = listpack::Elements::new(&packed)?.collect::<Result<_, _>>()?;
-    let node = load_node(master, &elements)?;
-    let last = node.last_id(master);
-    stream.push_node(master, node);
-    stream.set_last_id(last);
-    Ok(())
+    if stream.push_node(master, load_node(master, &elements)?) { Ok(()) } else { Err(BAD_NODE) }
 }
 
 /// Reads the record behind a stream that says when its consumers were active.
@@ -109,6 +108,11 @@ pub(super) fn load_producers(input: &mut Input<'_>, stream: &mut Stream) -> Resu
     Ok(())
 }
 
+/// Reads the counter of a group. It wraps around, so other negative values than -1 occur.
+pub(super) fn load_entries_read(input: &mut Input<'_>) -> Result<Option<i64>, RdbError> {
+    Ok(Some(input.length()? as i64).filter(|read| *read != -1))
+}
+
 pub(super) fn load_id(input: &mut Input<'_>) -> Result<StreamId, RdbError> {
     Ok(StreamId { ms: input.length()?, seq: input.length()? })
 }
@@ -144,13 +148,17 @@ fn load_node(master: StreamId, elements: &[Element<'_>]) -> Result<Node, RdbErro
     let (live, deleted) = (words.count()?, words.count()?);
     let count = words.count()?;
     let fields = words.take(count)?;
-    if words.integer()? != 0 || live == 0 {
+    if words.integer()? != 0 || live + deleted == 0 {
         return Err(BAD_NODE);
     }
     let mut node = Node::new(fields.iter().copied());
     let mut last = None;
     for _ in 0..live + deleted {
+        let live_before = node.live();
         let id = load_entry(master, &mut words, fields, &mut node)?;
+        if node.live() == live_before {
+            continue;
+        }
         if id < master || last.is_some_and(|last| id <= last) {
             return Err(BAD_NODE);
         }
@@ -195,11 +203,7 @@ fn load_group(version: u8, input: &mut Input<'_>, stream: &Stream) -> Result<Gro
     let entries_read = if version == kind::STREAM_OF_5 {
         stream.entries_up_to(last_id)
     } else {
-        match input.length()? as i64 {
-            -1 => None,
-            read @ 0.. => Some(read),
-            _ => return Err(BAD_GROUP),
-        }
+        load_entries_read(input)?
     };
     let mut group = Group::new(last_id, entries_read);
     let mut pending = BTreeMap::new();

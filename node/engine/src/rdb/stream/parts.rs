@@ -16,7 +16,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use super::load::{load_id, load_next_node, load_producers};
+use super::load::{load_entries_read, load_id, load_next_node, load_producers};
 use super::save::{save_id, save_node, save_producers};
 use crate::rdb::RdbError;
 use crate::rdb::input::Input;
@@ -208,11 +208,7 @@ fn load_rest(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), RdbError>
     stream.set_entries_added(input.length()?);
     for _ in 0..input.count()? {
         let (name, last_id) = (input.string()?, load_id(input)?);
-        let entries_read = match input.length()? as i64 {
-            -1 => None,
-            read @ 0.. => Some(read),
-            _ => return Err(BAD_PART),
-        };
+        let entries_read = load_entries_read(input)?;
         let mut group = Group::new(last_id, entries_read);
         for _ in 0..input.count()? {
             let consumer = input.string()?;

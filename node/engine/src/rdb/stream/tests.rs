@@ -66,7 +66,9 @@ fn bytes_as(version: u8, stream: &Stream) -> Vec<u8> {
 #[test]
 fn a_stream_of_a_real_server_is_read() {
     let rebuild = Rebuild::new(&KeyHasher::new([3; 16]));
-    let Ok(Value::Stream(stream)) = restore(REAL, &rebuild).map(|loaded| loaded.value) else {
+    let Ok(Value::Stream(stream)) =
+        restore(REAL, &rebuild, usize::MAX).map(|(loaded, _)| loaded.value)
+    else {
         panic!("a stream");
     };
     let expected =

@@ -13,6 +13,9 @@
 //! `stream-node-max-entries`), because approximate trimming removes whole nodes. Where nodes begin
 //! is hence part of the state, and a snapshot keeps it.
 //!
+//! Only live entries are ordered. `XSETID` can lower the last id below that of a deleted entry, so
+//! deleted entries may have any id, and trimming by id can leave a node without live entries.
+//!
 //! A stream stays when it is empty: its last id and its groups live on.
 
 mod group;
@@ -204,6 +207,10 @@ impl Stream {
         bytes: u64,
         limits: StreamLimits,
     ) {
+        // A node whose master is not below the id has no live entries, and would hide the new one.
+        while let Some(last) = self.nodes.last_entry().filter(|last| *last.key() >= id) {
+            self.node_bytes -= last.remove().heap_bytes();
+        }
         if let Some(mut last) = self.nodes.last_entry() {
             let master = *last.key();
             let node = last.get_mut();
@@ -239,17 +246,31 @@ impl Stream {
         self.nodes.range((from, Bound::Unbounded)).map(|(&master, node)| (master, node))
     }
 
-    /// Appends a node that was read from elsewhere: all its ids are greater than those of the nodes
-    /// before, its first one is `master`, and at least one entry is not deleted.
-    pub(crate) fn push_node(&mut self, master: StreamId, mut node: Node) {
-        assert!(node.live() > 0, "a node without entries goes away");
-        assert!(self.nodes.last_key_value().is_none_or(|(&last, _)| last < master), "nodes ascend");
+    /// Whether it has a node without live entries, a deleted entry that is out of order or a negative
+    /// read counter. `RESTORE` rejected such streams before [`crate::version::RESOURCE_LIMITS`].
+    pub(crate) fn is_irregular(&self) -> bool {
+        let ids = || self.nodes().flat_map(|(master, node)| node.entries(master)).map(|it| it.id);
+        !ids().is_sorted_by(|one, next| one < next)
+            || ids().any(|id| id > self.last_id)
+            || self.nodes().any(|(_, node)| node.live() == 0)
+            || self.groups().any(|(_, group)| group.entries_read.is_some_and(|read| read < 0))
+    }
+
+    /// Appends a node that was loaded. Returns false and changes nothing unless `master` is greater
+    /// than every master and live entry before it.
+    pub(crate) fn push_node(&mut self, master: StreamId, mut node: Node) -> bool {
+        let last_master = self.nodes.last_key_value().map(|(&last, _)| last);
+        if last_master.max(self.last_entry_id()) >= Some(master) {
+            return false;
+        }
         node.seal();
         let is_first = self.len == 0;
         self.len += node.live();
         self.node_bytes += node.heap_bytes();
         self.nodes.insert(master, node);
         self.find_first_if(is_first);
+        self.last_id = self.last_entry_id().unwrap_or(StreamId::MIN);
+        true
     }
 
     /// The entries with ids between two, both included, in ascending order.

@@ -202,8 +202,8 @@ impl Node {
         let mut at = self.front();
         while at < self.back() {
             let (entry, next) = self.read(master, at);
-            if entry.id >= id {
-                return (entry.id == id && !entry.is_deleted()).then_some(at);
+            if entry.id >= id && !entry.is_deleted() {
+                return (entry.id == id).then_some(at);
             }
             at = next;
         }

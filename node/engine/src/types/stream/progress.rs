@@ -63,7 +63,8 @@ impl Stream {
             unchanged => unchanged,
         };
         if let Some(group) = self.group_mut(name) {
-            group.entries_read = read;
+            // Snapshots write -1 for an unknown counter.
+            group.entries_read = read.filter(|read| *read != -1);
             group.last_id = id;
         }
     }

@@ -136,7 +136,7 @@ impl Stream {
             let (id, deleted) = (entry.id, entry.is_deleted());
             let stays = match trim.threshold {
                 Threshold::Length(most) => self.len <= most,
-                Threshold::Id(bound) => id >= bound,
+                Threshold::Id(bound) => id >= bound && !deleted,
             };
             if stays {
                 break;

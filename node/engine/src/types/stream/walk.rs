@@ -61,7 +61,7 @@ impl<'a> Iterator for Forwards<'a> {
                 continue;
             };
             let (entry, next) = node.read(master, at);
-            if entry.id > self.end {
+            if entry.id > self.end && !entry.is_deleted() {
                 return None;
             }
             self.open = Some((master, node, next));
@@ -86,7 +86,7 @@ impl<'a> Iterator for Backwards<'a> {
             };
             let at = node.previous(at);
             let (entry, _) = node.read(master, at);
-            if entry.id < self.start {
+            if entry.id < self.start && !entry.is_deleted() {
                 return None;
             }
             self.open = Some((master, node, at));

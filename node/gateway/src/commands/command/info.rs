@@ -130,7 +130,8 @@ fn write_keys(keys: &KeySpec, writes: bool, reply: &mut Writer<'_>) {
         Begin::Index(at) | Begin::Selected(at) => {
             write_search(reply, "index", &[("index", Value::Number(at as i64))]);
         }
-        Begin::Keyword(word, from) => {
+        Begin::Keyword(option) => {
+            let (word, from) = (option.word, option.earliest);
             let fields =
                 [("keyword", Value::Word(word)), ("startfrom", Value::Number(from as i64))];
             write_search(reply, "keyword", &fields);

@@ -22,6 +22,7 @@ use crate::commands::elements;
 use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_RANGE, Result};
+use crate::growth::{Growth, LIST_OVERHEAD, Meter, REPEATED_WORK_MAX};
 use crate::keyspace::Value;
 use crate::slot::Slot;
 use crate::spec::{
@@ -29,7 +30,7 @@ use crate::spec::{
     key, one_of, pattern as pattern_arg, token,
 };
 use crate::types::{End, List, ListLimits};
-use crate::version::REDIS_8_8;
+use crate::version::{REDIS_8_8, RESOURCE_LIMITS};
 
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]
 /// [STORE destination]
@@ -53,7 +54,8 @@ pub(super) const SORT: Command = Command {
     .arity(-2)
     .complexity(COMPLEXITY)
     .categories(CATEGORIES)
-    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS)),
+    .flags(Flags::DENYOOM.or(Flags::MOVABLE_KEYS))
+    .growth(Growth::Selects),
     run: Run::Write(sort),
 };
 
@@ -88,11 +90,7 @@ const SORTED: KeySpec = KeySpec::single(1).access(KeyAccess::READ);
 /// What `BY` and `GET` look at: the names derive from the elements.
 const DERIVED: KeySpec = KeySpec::unknown().access(KeyAccess::READ);
 const STORED: KeySpec = KeySpec {
-    begin: Begin::Option(OptionWords {
-        word: "STORE",
-        from: 2,
-        others: &[("LIMIT", 2), ("GET", 1), ("BY", 1)],
-    }),
+    begin: Begin::Option(OptionWords::new("STORE", 2, &[("LIMIT", 2), ("GET", 1), ("BY", 1)])),
     ..KeySpec::single(0).access(KeyAccess::OVERWRITE)
 };
 
@@ -153,7 +151,10 @@ fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
     let keys = Keys { value: &value, now_ms: cx.now_ms() };
-    let found = arrange(cx.value(&cx.key(&args, 1)), &query, &keys)?;
+    let found = arrange(cx.value(&cx.key(&args, 1)), &query, &keys, reply.remaining())?;
+    if cx.knows(RESOURCE_LIMITS) {
+        check_lookups(&found, &query)?;
+    }
     answer(&found, &query, &keys, elements::repeated_bytes_max(cx.settings()), reply)
 }
 
@@ -165,13 +166,19 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
     let keys = Keys { value: &value, now_ms: cx.now_ms() };
-    let found = arrange(cx.value(&cx.key(&args, 1)), &query, &keys)?;
+    let found = arrange(cx.value(&cx.key(&args, 1)), &query, &keys, cx.budget())?;
+    if cx.knows(RESOURCE_LIMITS) {
+        check_lookups(&found, &query)?;
+    }
+    let bytes = measure(&found, &query, &keys, cx.budget())?;
     let most = elements::repeated_bytes_max(cx.settings());
     let Some(destination) = query.store else {
         return answer(&found, &query, &keys, most, reply);
     };
     let list = listed(&found, &query, &keys, ListLimits::new(cx.settings()), most)?;
-    let (destination, len) = (cx.keyspace.key(destination), list.len());
+    cx.charge(bytes)?;
+    let word = args.from(0).position(|word| core::ptr::eq(word, destination));
+    let (destination, len) = (cx.key(&args, word.expect("a word of the request")), list.len());
     if len > 0 {
         cx.put(&destination, Value::List(Box::new(list)), Expiry::Clear);
         cx.changed(&destination, EventClass::List, "sortstore");
@@ -180,6 +187,31 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     }
     reply.count(len);
     Ok(())
+}
+
+/// Bounds the product of elements and `GET` patterns.
+fn check_lookups(found: &Elements, query: &Query<'_>) -> Result {
+    let repeated = found.len().saturating_mul(query.gets.len().saturating_sub(1));
+    if repeated > REPEATED_WORK_MAX { Err(OUT_OF_RANGE) } else { Ok(()) }
+}
+
+/// The approximate bytes of the result.
+///
+/// # Errors
+/// `-OOM` if they exceed `limit`.
+fn measure(found: &Elements, query: &Query<'_>, keys: &Keys<'_>, limit: usize) -> Result<usize> {
+    let (mut meter, patterns) = (Meter::new(limit), query.patterns());
+    for element in found.iter() {
+        if patterns.is_empty() {
+            meter.add(element.len() + LIST_OVERHEAD);
+        }
+        for pattern in &patterns {
+            let len = pattern.with(keys, element, |value| value.map_or(0, <[u8]>::len));
+            meter.add(len + LIST_OVERHEAD);
+        }
+        meter.total()?;
+    }
+    meter.total()
 }
 
 /// Answers the elements, or for each of them what `GET` asks for. The same value may come up for
@@ -205,7 +237,7 @@ fn answer(
                 Some(value) => reply.bulk(value),
                 None => reply.null(),
             });
-            if reply.mark() - start > most {
+            if elements::exceeds(reply, start, most) {
                 return Err(OUT_OF_RANGE);
             }
         }

@@ -6,11 +6,14 @@ use core::ops::Range;
 
 use super::pattern::{Keys, Pattern};
 use super::query::Query;
-use crate::error::{CommandError, Result, WRONG_TYPE};
+use crate::error::{CommandError, OUT_OF_MEMORY, Result, WRONG_TYPE};
 use crate::keyspace::ValueRef;
 
 const NOT_NUMBERS: CommandError =
     CommandError::fixed("ERR One or more scores can't be converted into double");
+
+/// Bytes of bookkeeping for each element that is sorted.
+const SORTING_BYTES: usize = 48;
 
 /// Elements in the order of the reply.
 #[derive(Debug, Default)]
@@ -41,11 +44,12 @@ impl Elements {
 /// The elements of a collection that the query wants, in its order.
 ///
 /// # Errors
-/// `WRONGTYPE`, or that a weight is not a number.
+/// `WRONGTYPE`, that a weight is not a number, or `-OOM` if sorting needs more than `limit` bytes.
 pub(super) fn arrange(
     value: Option<ValueRef<'_>>,
     query: &Query<'_>,
     keys: &Keys<'_>,
+    limit: usize,
 ) -> Result<Elements> {
     let Some(value) = value else { return Ok(Elements::default()) };
     let seen = (value, keys.now_ms);
@@ -55,6 +59,10 @@ pub(super) fn arrange(
         ValueRef::SortedSet(set) => set.len(),
         _ => return Err(WRONG_TYPE),
     };
+    let copied = if query.keeps_order() { query.range(len).len() } else { len };
+    if copied.saturating_mul(SORTING_BYTES) > limit {
+        return Err(OUT_OF_MEMORY);
+    }
     if query.keeps_order() {
         // Redis sorts a set that is to be stored, or seen by a script, since its sets have no order
         // of their own.

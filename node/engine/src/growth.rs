@@ -1,0 +1,239 @@
+//! Bounds on commands whose cost is not proportional to the size of their request.
+//!
+//! `SETBIT k 4294967295 1` allocates 512 MiB, and `COPY` as much as its source holds. Such a command
+//! declares a [`Growth`] and is checked twice:
+//!
+//! 1. Before proposing it, the leader compares an [`Estimate`] with the memory that it has left.
+//! 2. When the entry is applied, the handler charges the allocation to the entry's budget before it
+//!    changes anything, and fails with `-OOM` if the budget is exhausted. This covers what the
+//!    estimate cannot see, such as a source written earlier in the same transaction.
+//!
+//! Every replica reaches the same decision in step 2. The budget is in the entry (`quoris.budget`),
+//! and charges are computed from lengths, never from capacities or the allocator. The budget is an
+//! upper bound on the shard's running total of charges, so that entries in flight share it. An entry
+//! without a budget is neither limited nor charged.
+
+use alloc::collections::BTreeSet;
+
+use crate::command::{Args, Command};
+use crate::context::WriteCx;
+use crate::engine::Engine;
+use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, Result};
+use crate::keyspace::{Entry, Keyspace, ValueRef};
+use crate::settings::Settings;
+use crate::spec::{Group, KeyAccess};
+use crate::types::{Element, Stream};
+
+/// Approximate bytes that an element occupies in addition to its text.
+pub(crate) const LIST_OVERHEAD: usize = 4;
+pub(crate) const SET_OVERHEAD: usize = 16;
+pub(crate) const SORTED_SET_OVERHEAD: usize = 48;
+/// Approximate bytes of a pending entry, a consumer or a group of a stream.
+pub(crate) const PENDING_BYTES: usize = 96;
+
+/// The smallest budget in bytes, so that a full shard still runs small scripts and lets consumers
+/// drain streams.
+pub(crate) const BUDGET_MIN: u64 = 256 << 10;
+
+/// The most elements that one command may visit because its arguments repeat: a few seconds of work.
+pub(crate) const REPEATED_WORK_MAX: usize = 1 << 25;
+/// Requests with no more words than this are not searched for repeated sources.
+pub(crate) const REPEATED_WORDS_MIN: usize = 16;
+
+/// How the memory that a write allocates relates to its request.
+#[derive(Clone, Copy, Debug)]
+pub enum Growth {
+    /// Proportional to the size of the request. The command needs no budget.
+    Proportional,
+    /// Extends the string at word 1 to the length returned; `None` if the request is invalid.
+    Extends(fn(&Settings, &Args<'_>) -> Option<usize>),
+    /// Stores a value as large as its largest source.
+    Copies,
+    /// Stores or returns a selection from its sources.
+    Selects,
+    /// Known only when the command runs.
+    Unknown,
+}
+
+/// The bytes that a write is expected to allocate, judged by the applied state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Estimate {
+    /// The write is rejected if this does not fit.
+    pub min: u64,
+    /// Reserved while the write is in flight, to pace the writes that follow it.
+    pub max: u64,
+}
+
+impl Engine {
+    /// The running total of bytes charged to budgets. Replicated, and kept in snapshots.
+    pub fn charged_bytes(&self) -> u64 {
+        self.charged_bytes
+    }
+
+    /// Estimates what a write would allocate beyond the size of its request.
+    pub fn estimate(&self, db: u16, command: &Command, args: &Args<'_>) -> Estimate {
+        let entry = |word| find(&self.keyspace, db, args.get(word));
+        let exact = |bytes: usize| Estimate { min: bytes as u64, max: bytes as u64 };
+        match command.spec.growth {
+            Growth::Proportional | Growth::Unknown => Estimate::default(),
+            Growth::Extends(end) => {
+                let len = match entry(1).map(Entry::value) {
+                    None => 0,
+                    Some(ValueRef::String(string)) => string.len(),
+                    Some(_) => return Estimate::default(),
+                };
+                exact(end(&self.settings, args).map_or(0, |end| end.saturating_sub(len)))
+            }
+            Growth::Copies => {
+                let sizes = sources(command, args).filter_map(entry).map(|it| match it.value() {
+                    ValueRef::String(string) => string.len(),
+                    _ if command.spec.group == Group::Bitmap => 0,
+                    _ => crate::inspect::memory_bytes(it),
+                });
+                exact(sizes.max().unwrap_or(0))
+            }
+            Growth::Selects => {
+                let elements: usize = sources(command, args).filter_map(entry).map(work).sum();
+                Estimate { min: 0, max: (elements as u64).saturating_mul(64) }
+            }
+        }
+    }
+}
+
+fn find<'k>(keyspace: &'k Keyspace, db: u16, name: &[u8]) -> Option<&'k Entry> {
+    (db < keyspace.database_count()).then(|| keyspace.database(db).get(&keyspace.key(name)))?
+}
+
+/// The words of the keys that a command only reads.
+fn sources(command: &Command, args: &Args<'_>) -> impl Iterator<Item = usize> {
+    let specs = command.spec.key_specs.iter().flatten();
+    let read = specs.filter(|spec| spec.access.or_default(command.writes()) == KeyAccess::READ);
+    read.filter_map(|spec| spec.locate(args.len(), |word| args.get(word)).ok()).flatten()
+}
+
+/// The cost of visiting a whole value, in the units of [`crate::Work`].
+fn work(entry: &Entry) -> usize {
+    match entry.value() {
+        ValueRef::String(string) => string.len().div_ceil(64),
+        ValueRef::List(list) => list.len(),
+        ValueRef::Set(set) => set.len(),
+        ValueRef::SortedSet(set) => set.len(),
+        ValueRef::Hash(hash) => hash.len(),
+        ValueRef::Stream(stream) => stream.len() as usize,
+    }
+}
+
+/// Rejects a command that combines values and names the same large source over and over.
+///
+/// # Errors
+/// `ERR value is out of range`.
+#[cold]
+pub(crate) fn check_repeated_sources(
+    keyspace: &Keyspace,
+    db: u16,
+    command: &Command,
+    args: &Args<'_>,
+) -> Result {
+    use Group::{Bitmap, HyperLogLog, Set, SortedSet, Stream};
+    if !matches!(command.spec.group, Bitmap | HyperLogLog | Set | SortedSet | Stream) {
+        return Ok(());
+    }
+    let mut seen = BTreeSet::new();
+    let repeated =
+        sources(command, args).map(|word| args.get(word)).filter(|name| !seen.insert(*name));
+    let total: usize = repeated.filter_map(|name| find(keyspace, db, name)).map(work).sum();
+    if total > REPEATED_WORK_MAX { Err(OUT_OF_RANGE) } else { Ok(()) }
+}
+
+/// Sums the size of a result while it is built, so that building stops at a limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Meter {
+    bytes: usize,
+    limit: usize,
+}
+
+impl Meter {
+    pub(crate) fn new(limit: usize) -> Self {
+        Meter { bytes: 0, limit }
+    }
+
+    /// Counts bytes; false once the limit is exceeded.
+    #[inline]
+    pub(crate) fn add(&mut self, bytes: usize) -> bool {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.bytes <= self.limit
+    }
+
+    /// The bytes counted.
+    ///
+    /// # Errors
+    /// `-OOM` if they exceed the limit.
+    pub(crate) fn total(self) -> Result<usize> {
+        if self.bytes <= self.limit { Ok(self.bytes) } else { Err(OUT_OF_MEMORY) }
+    }
+}
+
+impl WriteCx<'_> {
+    /// Bytes left in the entry's budget; `usize::MAX` if it has none.
+    pub(crate) fn budget(&self) -> usize {
+        self.effects.budget.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX))
+    }
+
+    /// Charges bytes that the command is about to store.
+    ///
+    /// # Errors
+    /// `-OOM` if they exceed the budget; nothing is charged then.
+    pub(crate) fn charge(&mut self, bytes: usize) -> Result {
+        if let Some(left) = &mut self.effects.budget {
+            *left = left.checked_sub(bytes as u64).ok_or(OUT_OF_MEMORY)?;
+            self.effects.charged += bytes as u64;
+        }
+        Ok(())
+    }
+
+    /// Checks memory that the command needs only while it runs, such as its reply.
+    ///
+    /// # Errors
+    /// `-OOM` if the sum of `sizes` exceeds the budget.
+    pub(crate) fn check_transient(&self, mut sizes: impl Iterator<Item = usize>) -> Result {
+        let mut meter = Meter::new(self.budget());
+        let fits = self.effects.budget.is_none() || sizes.all(|bytes| meter.add(bytes));
+        if fits { Ok(()) } else { Err(OUT_OF_MEMORY) }
+    }
+}
+
+/// The length of an element's text.
+pub(crate) fn text_len(element: Element<'_>) -> usize {
+    element.with_bytes(<[u8]>::len)
+}
+
+/// The approximate size of a value in bytes, equal on all replicas. Visits every element.
+pub(crate) fn logical_bytes(value: ValueRef<'_>) -> usize {
+    match value {
+        ValueRef::String(string) => string.len(),
+        ValueRef::List(list) => list.iter().map(|it| text_len(it) + LIST_OVERHEAD).sum(),
+        ValueRef::Set(set) => set.iter().map(|it| text_len(it) + SET_OVERHEAD).sum(),
+        ValueRef::Hash(hash) => {
+            let fields = hash.at(0).iter();
+            fields.map(|(field, value)| text_len(field) + text_len(value) + SET_OVERHEAD).sum()
+        }
+        ValueRef::SortedSet(set) => {
+            let mut bytes = 0;
+            set.ascend(0, set.len(), |member, _| bytes += member.len() + SORTED_SET_OVERHEAD);
+            bytes
+        }
+        ValueRef::Stream(stream) => stream_bytes(stream),
+    }
+}
+
+fn stream_bytes(stream: &Stream) -> usize {
+    let mut bytes: usize = stream.nodes().map(|(_, node)| node.listpack_bytes() as usize).sum();
+    for (name, group) in stream.groups() {
+        bytes += name.len() + (1 + group.pending().len()) * PENDING_BYTES;
+        bytes += group.consumers().map(|it| it.name().len() + PENDING_BYTES).sum::<usize>();
+    }
+    for (name, entries) in stream.producers().into_iter().flat_map(|all| all.iter()) {
+        bytes += name.len() + entries.map(|(id, _)| id.len() + PENDING_BYTES).sum::<usize>();
+    }
+    bytes
+}

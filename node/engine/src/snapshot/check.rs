@@ -1,0 +1,91 @@
+//! Checks that a snapshot decodes while it is being written, without keeping its keys.
+
+use alloc::vec::Vec;
+
+use super::Loader;
+use crate::keyspace::{KeyHasher, Rebuild};
+use crate::rdb::{END, Format, Input, RdbError, Record, load_value};
+
+/// Runs the decoders of [`Loader`] on the output of [`crate::Engine::write_snapshot`] and drops each
+/// value at once, so that it needs memory for one value only.
+#[derive(Debug)]
+pub struct Checker {
+    /// The pieces since the last record boundary.
+    partial: Vec<u8>,
+    partial_max: usize,
+    /// The current record has outgrown `partial_max`.
+    is_skipping: bool,
+    rebuild: Rebuild,
+    /// Receives the auxiliary fields.
+    state: Loader,
+}
+
+impl Checker {
+    /// A checker that skips a record if it would have to buffer more than `buffer_bytes` for it.
+    pub fn new(buffer_bytes: usize) -> Self {
+        Checker {
+            partial: Vec::new(),
+            partial_max: buffer_bytes,
+            is_skipping: false,
+            rebuild: Rebuild::new(&KeyHasher::new([0x5a; 16])),
+            state: Loader::of_state(),
+        }
+    }
+
+    /// Takes the next piece. `is_inside_record` is what [`crate::Engine::is_inside_record`] returned
+    /// after it. A record that spans pieces must end with a piece.
+    ///
+    /// # Errors
+    /// The error that loading the snapshot would give.
+    pub fn take(&mut self, piece: &[u8], is_inside_record: bool) -> Result<(), RdbError> {
+        if self.is_skipping {
+            self.is_skipping = is_inside_record;
+            return Ok(());
+        }
+        if self.partial.is_empty() {
+            let rest = self.decode(piece, is_inside_record)?;
+            self.partial.extend_from_slice(rest);
+        } else if self.partial.len() + piece.len() > self.partial_max {
+            (self.partial, self.is_skipping) = (Vec::new(), is_inside_record);
+        } else {
+            self.partial.extend_from_slice(piece);
+            if !is_inside_record {
+                let whole = core::mem::take(&mut self.partial);
+                self.decode(&whole, false)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Decodes the complete records in `bytes` and returns the incomplete last one.
+    fn decode<'b>(&mut self, bytes: &'b [u8], may_be_cut: bool) -> Result<&'b [u8], RdbError> {
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            let mut input = Input::new(rest);
+            let is_state = Record::read(Format::OURS, &mut input).and_then(|record| match record {
+                Record::Entry { kind, .. } => {
+                    load_value(kind, &mut input, &self.rebuild).map(|_| false)
+                }
+                other => Ok(matches!(other, Record::Auxiliary { .. })),
+            });
+            let (record, behind) = rest.split_at(rest.len() - input.len());
+            match is_state {
+                Ok(true) => self.state.take(record)?,
+                Ok(false) => {}
+                Err(RdbError::Truncated) if may_be_cut => break,
+                Err(error) => return Err(error),
+            }
+            rest = behind;
+        }
+        Ok(rest)
+    }
+
+    /// Checks the state beside the keys, after the last piece.
+    ///
+    /// # Errors
+    /// As [`Checker::take`].
+    pub fn finish(mut self) -> Result<(), RdbError> {
+        self.state.take(&[END])?;
+        self.state.finish().map(drop)
+    }
+}

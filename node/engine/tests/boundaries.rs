@@ -1,0 +1,407 @@
+//! Properties of all commands under boundary arguments: none panics, none accesses a key that it does
+//! not declare (a debug assertion), memory stays within the limits, and every state can be loaded.
+//!
+//! `SEEDS` and `FROM` select the seeds.
+
+mod support;
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
+use quoris_engine::slots::SlotSet;
+use quoris_engine::snapshot::Checker;
+use quoris_engine::spec::{Flags, Group};
+use quoris_engine::{Engine, Rng, Slot, Work};
+use support::generate::{commands, request};
+use support::payload::sealed;
+use support::reply::Reply;
+use support::session::Session;
+
+/// Tracks the peak of the bytes that a thread has allocated.
+struct Counting;
+
+thread_local! {
+    static LIVE: Cell<isize> = const { Cell::new(0) };
+    static PEAK: Cell<isize> = const { Cell::new(0) };
+}
+
+#[expect(unsafe_code, reason = "allocations can only be counted inside an allocator")]
+// SAFETY: every call is passed on to the system allocator unchanged.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        LIVE.set(LIVE.get() + layout.size() as isize);
+        PEAK.set(PEAK.get().max(LIVE.get()));
+        // SAFETY: the caller's guarantees are the system allocator's requirements.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        LIVE.set(LIVE.get() - layout.size() as isize);
+        // SAFETY: as in `alloc`.
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
+const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
+const INTEGERS: &str = "0 1 -1 63 64 255 4096 65535 86400 2147483647 2147483648 -2147483648 \
+    4294967295 4294967296 281474976710655 281474976710656 9007199254740993 9223372036854775 \
+    4611686018427387904 9223372036854775806 9223372036854775807 -9223372036854775807 \
+    -9223372036854775808 18446744073709551615 1700000000001 1700000100000";
+const DOUBLES: &str = "inf -inf nan -0 0 1e308 -1e308 5e-324 1e4000 180 -180 85.05112878 (inf 0.1";
+const IDS: &str = "0-0 0-1 1-0 2-0 2-5 3-0 4-0 5-0 1-18446744073709551615 9223372036854775808-0 \
+    18446744073709551615-18446744073709551614 18446744073709551615-18446744073709551615 \
+    18446744073709551615-* > 0";
+const TEXTS: &str =
+    "i64 u63 i1 u8 #4294967295 [a (z - + m1 STORE STOREDIST STREAMS streams GET KEYS";
+const LIMIT: usize = 1 << 20;
+
+fn seeds(default: u64) -> std::ops::Range<u64> {
+    let number = |name, or| std::env::var(name).map_or(or, |text| text.parse().expect("a number"));
+    let from = number("FROM", 0);
+    from..from + number("SEEDS", default)
+}
+
+/// Prints the seed and the last requests if the test fails.
+struct History(u64, Vec<String>);
+
+impl Drop for History {
+    #[expect(clippy::print_stderr, reason = "the seed is needed to reproduce a failure")]
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let last = &self.1[self.1.len().saturating_sub(12)..];
+            eprintln!("FROM={} SEEDS=1 failed after:\n{}", self.0, last.join("\n"));
+        }
+    }
+}
+
+impl History {
+    fn run(&mut self, session: &mut Session, words: &[String]) -> Reply {
+        self.1.push(format!("{:.300}", words.join(" ")));
+        session.words(&words.iter().map(String::as_bytes).collect::<Vec<_>>())
+    }
+}
+
+fn pick(list: &str, rng: &mut Rng) -> String {
+    let words: Vec<&str> = list.split_whitespace().collect();
+    words[rng.below(words.len())].to_owned()
+}
+
+fn say(session: &mut Session, line: &str) -> Reply {
+    session.words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}
+
+/// Commands that give the keys values of the type that a group works on.
+fn seed_values(group: Group, value: &str) -> Vec<String> {
+    let lines: &[&str] = match group {
+        Group::Stream => &[
+            "XADD k 1-0 x v",
+            "XADD k 2-0 x v",
+            "XADD k 3-0 y v",
+            "XGROUP CREATE k g 0",
+            "XGROUP CREATE k h 0",
+            "XREADGROUP GROUP g g COUNT 2 STREAMS k >",
+        ],
+        Group::Hash => &["HSET k x v y 1 1 9223372036854775807", "HEXPIRE k 100 FIELDS 1 y"],
+        Group::Set => &["SADD k x y 1 v"],
+        Group::SortedSet => &["ZADD k 1 x inf y -inf 1 0 v"],
+        Group::Geo => &["GEOADD k 1 1 x 0 0 y 180 85 m1 1 0 v", "ZADD k inf 1 -1 members"],
+        Group::HyperLogLog => &["PFADD k x y"],
+        Group::List | Group::Generic => &["RPUSH k 1 2 v x"],
+        _ => &["SET k v"],
+    };
+    let expand = |key: &'static str| {
+        lines.iter().map(move |line| {
+            let words = line.split(' ').map(|word| match word {
+                "k" => key,
+                "v" => value,
+                other => other,
+            });
+            words.collect::<Vec<_>>().join(" ")
+        })
+    };
+    KEYS[..3].iter().copied().flat_map(expand).collect()
+}
+
+/// A request for a command of `group`, or sometimes of another, with boundary values.
+fn boundary_request(engine: &Engine, group: Group, rng: &mut Rng) -> Vec<String> {
+    let mut all = commands(engine);
+    let any_group = rng.below(8) == 0;
+    all.retain(|(_, it)| {
+        !it.spec.flags.has(Flags::INTERNAL)
+            && it.spec.name != "pfselftest"
+            && (any_group || it.spec.group == group)
+    });
+    let (container, command) = all[rng.below(all.len())];
+    let mut words = request(command, container, rng);
+    for word in &mut words[1 + usize::from(container.is_some())..] {
+        if KEYS.contains(&word.as_str()) && word != "g" {
+            KEYS[rng.below(3)].clone_into(word);
+        } else if rng.below(40) == 0 {
+            *word = pick(TEXTS, rng);
+        } else if rng.below(2) == 0 && !word.starts_with(char::is_uppercase) && word != "g" {
+            *word = match word.parse::<i64>() {
+                _ if group == Group::Stream && word.get(1..).is_some_and(|it| it.contains('-')) => {
+                    pick(IDS, rng)
+                }
+                Ok(1..=3) if rng.below(4) > 0 => continue,
+                Ok(_) if group == Group::Stream && rng.below(3) == 0 => pick(IDS, rng),
+                Ok(_) if rng.below(6) > 0 => pick(INTEGERS, rng),
+                _ if group == Group::Stream => pick(IDS, rng),
+                _ => pick([DOUBLES, DOUBLES, TEXTS][rng.below(3)], rng),
+            };
+        }
+    }
+    // Options may be given twice.
+    if rng.below(10) == 0 && words.len() > 3 {
+        let tail = request(command, container, rng);
+        words.extend_from_slice(&tail[tail.len().saturating_sub(2)..]);
+    }
+    words
+}
+
+const GROUPS: [Group; 12] = [
+    Group::Stream,
+    Group::String,
+    Group::Bitmap,
+    Group::Hash,
+    Group::Stream,
+    Group::List,
+    Group::Set,
+    Group::SortedSet,
+    Group::Stream,
+    Group::Geo,
+    Group::HyperLogLog,
+    Group::Generic,
+];
+
+fn assert_dumps_restore(session: &mut Session, copy: &mut Session) {
+    for key in KEYS[..3].iter().map(|key| key.as_bytes()) {
+        let Reply::Bulk(payload) = session.words(&[b"DUMP", key]) else { continue };
+        let restored = copy.words(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]);
+        assert_eq!(restored, Reply::Simple("OK".into()));
+        assert_eq!(copy.words(&[b"DUMP", key]), Reply::Bulk(payload));
+    }
+}
+
+/// Checks that a snapshot, `DUMP` and slot migration each reproduce the state.
+fn assert_round_trips(session: &mut Session) {
+    let slots: SlotSet = KEYS.iter().map(|key| Slot::of_key(key.as_bytes())).collect();
+    let digests = |it: &Session| slots.iter().map(|s| it.engine.slot_digest(s)).collect::<Vec<_>>();
+    let (mut checker, mut piece) = (Checker::new(usize::MAX), Vec::new());
+    session.engine.begin_snapshot(true);
+    while {
+        piece.clear();
+        let goes_on = session.engine.write_snapshot(&mut piece);
+        checker.take(&piece, session.engine.is_inside_record()).expect("the check passes");
+        goes_on
+    } {}
+    checker.finish().expect("the check passes");
+    session.restart();
+
+    assert_dumps_restore(session, &mut Session::new(1));
+
+    let mut target = Session::new(1);
+    let (job, mut source) = ("07".repeat(20), Session::new(1));
+    source.engine = Engine::restore(&session.engine.snapshot()).expect("it loaded before");
+    say(&mut target, &format!("quoris.slots stage {job} 1 {slots}"));
+    source.engine.begin_export([7; 20], slots.clone());
+    while {
+        piece.clear();
+        let exported = source.engine.export([7; 20], &mut piece, &mut Work::of(100_000));
+        if !piece.is_empty() {
+            let reply = target.words(&[b"quoris.import", job.as_bytes(), b"1", &piece]);
+            assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
+        }
+        exported.expect("it has begun").keys_left > 0
+    } {}
+    assert_eq!(digests(&target), digests(session), "after a migration");
+}
+
+#[test]
+fn every_reachable_state_can_be_saved_and_loaded() {
+    for seed in seeds(24) {
+        let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
+        let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
+        say(&mut session, "quoris.setting proto-max-bulk-len 400000");
+        if rng.below(2) == 0 {
+            let small = "stream-node-max-entries 2 hash-max-listpack-entries 1 \
+                set-max-intset-entries 1 zset-max-listpack-entries 1 list-max-listpack-size 1";
+            say(&mut session, &format!("quoris.setting {small}"));
+        }
+        if rng.below(3) == 0 {
+            say(&mut session, &format!("quoris.feed {}", "ab".repeat(20)));
+        }
+        let mut copy = Session::new(1);
+        for step in 0..600 {
+            if step % 40 == 0 {
+                say(&mut session, "DEL a b c");
+                seed_values(group, "7").iter().for_each(|line| drop(say(&mut session, line)));
+            }
+            session.now_ms += rng.below(20) as u64;
+            let words = boundary_request(&session.engine, group, &mut rng);
+            let failed = matches!(history.run(&mut session, &words), Reply::Error(_));
+            if step % 200 == 199 {
+                assert_round_trips(&mut session);
+            } else if !failed && !matches!(group, Group::String | Group::Bitmap) {
+                // Most odd states do not last until the next round trip. Strings have no structure.
+                assert_dumps_restore(&mut session, &mut copy);
+            }
+        }
+    }
+}
+
+#[test]
+fn streams_with_deleted_entries_out_of_order_can_be_loaded_and_used() {
+    let lowered = "XDEL a 3-0,XSETID a 3-0 MAXDELETEDID 1-0,XSETID a 2-0";
+    let emptied = "XDEL a 3-0,XTRIM a MINID 3-0";
+    let wrapped = "XGROUP SETID a g 1-0 ENTRIESREAD 9223372036854775807,\
+        XSETID a 3-0 ENTRIESADDED 9223372036854775807,XGROUP SETID a g 1-0 ENTRIESREAD 9223372036854775807,\
+        XREADGROUP GROUP g g STREAMS a >";
+    for entries in [100, 3] {
+        for (lines, next) in [
+            (lowered.to_owned(), "2-5"),
+            (emptied.to_owned(), "4-0"),
+            (format!("{emptied},XSETID a 3-0 MAXDELETEDID 0-1,XSETID a 0-1"), "0-2"),
+            (wrapped.to_owned(), "4-0"),
+        ] {
+            let mut session = Session::new(1);
+            say(&mut session, &format!("quoris.setting stream-node-max-entries {entries}"));
+            for line in
+                seed_values(Group::Stream, "7").iter().map(String::as_str).chain(lines.split(','))
+            {
+                assert!(!matches!(say(&mut session, line), Reply::Error(_)), "{line}");
+            }
+            assert_round_trips(&mut session);
+            say(&mut session, &format!("XADD a {next} x y"));
+            assert_round_trips(&mut session);
+            assert_eq!(say(&mut session, &format!("XDEL a {next}")), Reply::Integer(1), "{lines}");
+        }
+    }
+}
+
+#[test]
+fn the_checker_rejects_what_does_not_load_and_skips_what_is_too_large() {
+    // A set with a repeated member.
+    let bad = b"\x02\x01k\x02\x01a\x01a";
+    assert!(Checker::new(100).take(bad, false).is_err());
+    assert!(Checker::new(100).take(&bad[..6], false).is_err(), "a record that never ends");
+    for (buffer_bytes, passes) in [(100, false), (7, true)] {
+        let mut checker = Checker::new(buffer_bytes);
+        checker.take(&bad[..6], true).expect("it is incomplete");
+        assert_eq!(checker.take(&bad[6..], false).is_ok(), passes);
+        assert!(checker.take(bad, false).is_err(), "the next record is checked");
+    }
+}
+
+/// Runs a request under [`LIMIT`] and checks what it allocates.
+fn run_limited(session: &mut Session, history: &mut History, words: &[String]) -> Reply {
+    session.limit = Some(LIMIT);
+    let before = LIVE.get();
+    PEAK.set(before);
+    let reply = history.run(session, words);
+    let peak = (PEAK.get() - before) as usize;
+    assert!(peak < 8 * LIMIT, "{peak} bytes were allocated");
+    reply
+}
+
+#[test]
+fn no_command_allocates_much_more_than_its_limit() {
+    let value = "v".repeat(100_000);
+    for seed in seeds(12) {
+        let (mut rng, mut history) = (Rng::new(seed), History(seed, Vec::new()));
+        let (mut session, group) = (Session::new(1), GROUPS[seed as usize % GROUPS.len()]);
+        for step in 0..200 {
+            if step % 20 == 0 {
+                session.limit = None;
+                say(&mut session, "DEL a b c");
+                seed_values(group, &value).iter().for_each(|line| drop(say(&mut session, line)));
+            }
+            let mut words = boundary_request(&session.engine, group, &mut rng);
+            if words.len() > 2 && rng.below(2) == 0 {
+                // Repeats the last word or two, and adjusts a count that may precede them.
+                let tail = words[words.len() - 1 - rng.below(2)..].to_vec();
+                if let Some(count) =
+                    words.iter_mut().find(|word| matches!(&***word, "1" | "2" | "3"))
+                    && rng.below(2) == 0
+                {
+                    *count = (count.parse::<usize>().expect("a digit") + 300).to_string();
+                }
+                words.extend(tail.iter().cycle().take(300 * tail.len()).cloned());
+            }
+            run_limited(&mut session, &mut history, &words);
+        }
+    }
+}
+
+#[test]
+fn amplifying_writes_fail_without_a_change_when_the_budget_is_exhausted() {
+    let (mut session, mut history) = (Session::new(1), History(0, Vec::new()));
+    let large = "v".repeat(600_000);
+    for line in [
+        "SETRANGE string 2000000 x".to_owned(),
+        format!("RPUSH list {large}1 {large}2"),
+        format!("SADD set {large}1 {large}2"),
+        format!("GEOADD zset 1 1 {large}1 1 1 {large}2"),
+        format!("HSET hash f {large}"),
+        format!("XADD stream 1-0 f {large}"),
+        "XGROUP CREATE stream g 0".to_owned(),
+        "XREADGROUP GROUP g c STREAMS stream >".to_owned(),
+    ] {
+        say(&mut session, &line);
+    }
+    let digest = session.engine.content_digest();
+    let refused = Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".into());
+    for line in [
+        "SETBIT d 4294967295 1",
+        "SETRANGE d 500000000 x",
+        "BITFIELD d SET u8 4000000000 1",
+        "BITOP NOT d string",
+        "COPY string d",
+        "COPY list d",
+        "COPY set d",
+        "COPY zset d",
+        "SUNIONSTORE d set",
+        "SINTERSTORE d set",
+        "SDIFFSTORE d set",
+        "ZUNIONSTORE d 1 zset",
+        "ZINTERSTORE d 1 zset",
+        "ZDIFFSTORE d 1 zset",
+        "ZRANGESTORE d zset 0 -1",
+        "GEOSEARCHSTORE d zset FROMLONLAT 1 1 BYRADIUS 9 km",
+        "GEORADIUS zset 1 1 9 km STORE d",
+        "SORT list ALPHA STORE d",
+        "SORT list ALPHA GET # GET #",
+        "HGETEX hash FIELDS 3 f f f",
+        "XCLAIM stream g c 0 1-0 1-0 1-0",
+        "XREADGROUP GROUP g c STREAMS stream stream stream 0 0 0",
+    ] {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        assert_eq!(run_limited(&mut session, &mut history, &words), refused, "{line}");
+    }
+    // A compressed string: one literal, then the longest repetition again and again.
+    let packed = [&b"\x00x"[..], &b"\xe0\xff\x00".repeat(100_000)].concat();
+    let lengths =
+        [packed.len() as u32, 26_400_001].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
+    let payload = sealed([&b"\x00\xc3"[..], &lengths.concat(), &packed].concat(), 10);
+    assert_eq!(session.words(&[b"RESTORE", b"d", b"0", &payload]), refused);
+    assert_eq!(session.engine.content_digest(), digest);
+
+    // The running total survives a snapshot, or replicas would decide differently.
+    say(&mut session, "SETRANGE d 900000 x");
+    session.restart();
+    assert_eq!(session.engine.charged_bytes(), 900_001);
+}
+
+#[test]
+fn repeating_a_large_source_is_refused() {
+    let mut session = Session::new(1);
+    let members: Vec<String> = (0..4000).map(|n| n.to_string()).collect();
+    say(&mut session, &format!("SADD s {}", members.join(" ")));
+    for head in ["SUNION", "SUNIONSTORE d", "ZUNIONSTORE d 10000"] {
+        let reply = say(&mut session, &format!("{head}{}", " s".repeat(10_000)));
+        assert_eq!(reply, Reply::Error("ERR value is out of range".into()), "{head}");
+    }
+}

@@ -1,0 +1,123 @@
+//! Memory admission for writes that can allocate much more than the size of their request, and for
+//! large requests. Other writes only check whether the shard is full.
+
+use std::collections::BTreeMap;
+
+use quoris_engine::growth::Estimate;
+use quoris_engine::spec::Flags;
+use quoris_engine::{Args, error, version};
+use quoris_resp::encode_command;
+use quoris_shard::Admission;
+
+use super::run::{Runner, Verdict};
+use crate::gateway::Gateway;
+use crate::registry::Entry;
+use crate::session::Hold;
+use crate::transactions::Transaction;
+use crate::turn::Kind;
+
+/// A request or transaction of more bytes than this is admitted by its size.
+pub(super) const LARGE_REQUEST: usize = 1 << 20;
+
+const BUDGET: &[u8] = b"quoris.budget";
+/// A batch gets another budget only if the room has grown by more bytes than this.
+const BUDGET_STEP: u64 = 1 << 20;
+
+impl Runner<'_> {
+    /// Decides about a write that joins the batch next, and reserves its memory if it is admitted.
+    #[inline(never)]
+    pub(super) fn admit_command(
+        &self,
+        entry: &Entry,
+        args: &Args<'_>,
+        request_bytes: usize,
+    ) -> Verdict {
+        let engine = self.gateway.shard.engine.borrow();
+        let mut estimate = engine.estimate(self.session.db.get(), entry.command, args);
+        drop(engine);
+        if entry.has(Flags::DENYOOM) {
+            include_request(&mut estimate, request_bytes);
+        }
+        self.admit(estimate, entry.needs_budget)
+    }
+
+    /// The same for the session's transaction, which is admitted or rejected as a whole.
+    pub(super) fn admit_transaction(&self) -> Verdict {
+        match &*self.session.transaction.borrow() {
+            Some(it) if it.needs_budget || it.needs_room && it.bytes() > LARGE_REQUEST => {
+                self.admit(self.estimate(it), it.needs_budget)
+            }
+            _ => Verdict::Here,
+        }
+    }
+
+    fn estimate(&self, transaction: &Transaction) -> Estimate {
+        let engine = self.gateway.shard.engine.borrow();
+        // Each estimate is relative to the applied state, so those for one key overlap.
+        let mut by_key = BTreeMap::<_, u64>::new();
+        let mut total = Estimate::default();
+        for (_, request) in transaction.requests().filter(|(kind, _)| *kind == Kind::Write) {
+            let (command, args) =
+                (self.gateway.registry.entry(request.number).command, request.args);
+            let Estimate { min, max } = engine.estimate(request.db, command, &args);
+            total.max = total.max.saturating_add(max);
+            if min > 0
+                && let Some(word) = command.find_key(&args, |_, access| access.writes())
+            {
+                let largest = by_key.entry((request.db, args.get(word))).or_default();
+                *largest = min.max(*largest);
+            }
+        }
+        total.min = by_key.values().sum();
+        if transaction.needs_room {
+            include_request(&mut total, transaction.bytes());
+        }
+        total
+    }
+
+    fn admit(&self, estimate: Estimate, needs_budget: bool) -> Verdict {
+        let gateway = self.gateway;
+        let proposed: u64 = gateway.pending.borrow().batches().map(|batch| batch.reserved).sum();
+        let reserved = proposed + gateway.turn.borrow().reserved;
+        match gateway.shard.admit(estimate, reserved) {
+            Admission::Reject => return Verdict::Refuse(error::OUT_OF_MEMORY),
+            Admission::Wait if self.has_batch => return Verdict::Wait(Hold::Batch),
+            Admission::Wait if !self.has_waited_too_long() => return Verdict::Wait(Hold::InFlight),
+            // Other clients keep the memory reserved. The budget still bounds this write.
+            Admission::Wait | Admission::Admit => {}
+        }
+        if needs_budget {
+            gateway.add_budget();
+        }
+        gateway.turn.borrow_mut().reserved += estimate.max.min(gateway.shard.room());
+        Verdict::Here
+    }
+}
+
+/// Adds the size of a large request. A short one is left to the check for a full shard.
+fn include_request(estimate: &mut Estimate, bytes: usize) {
+    if bytes > LARGE_REQUEST {
+        estimate.min = estimate.min.max(bytes as u64);
+        estimate.max = estimate.max.max(bytes as u64);
+    }
+}
+
+impl Gateway {
+    /// Limits what the writes that join the batch from here on may allocate.
+    pub(crate) fn add_budget(&self) {
+        if self.shard.engine_version() < version::RESOURCE_LIMITS {
+            return;
+        }
+        let charged = self.shard.engine.borrow().charged_bytes();
+        let total = charged.saturating_add(self.shard.room()).min(i64::MAX as u64);
+        let mut turn = self.turn.borrow_mut();
+        if turn.budget.is_some_and(|budget| total <= budget + BUDGET_STEP) {
+            return;
+        }
+        turn.budget = Some(total);
+        let (number, total) = (self.registry.number_of(BUDGET), total.to_string());
+        turn.add_internal(number.expect("the engine has it"), |payload| {
+            encode_command(payload, [BUDGET, total.as_bytes()].into_iter());
+        });
+    }
+}

@@ -1,0 +1,124 @@
+//! Decides whether the leader proposes a write that can allocate much memory.
+//!
+//! Two limits apply:
+//!
+//! * `maxmemory`. As in Redis, a write is accepted while the data is within the limit, and may take it
+//!   beyond. Unlike in Redis, it may not take it beyond the *ceiling*: one and a half times the limit.
+//! * The *headroom* of the process: what the operating system lets it allocate, less a reserve. A write
+//!   or a reply may use half of it, which leaves room for temporary copies.
+//!
+//! Both are local to the leader. Followers learn only the resulting budget, from the entry; see
+//! [`quoris_engine::growth`].
+
+use std::cell::Cell;
+
+use quoris_engine::growth::Estimate;
+
+use crate::Shard;
+use crate::frontend::MemoryLimit;
+
+/// The least distance between `maxmemory` and the ceiling, in bytes.
+const OVERSHOOT_MIN: u64 = 32 << 20;
+/// The limit on buffers in bytes when no headroom is left, so that clients can still read and delete.
+const BUFFER_MIN: u64 = 2 << 20;
+
+/// The last measurement of [`crate::Frontend::available_bytes`].
+#[derive(Default)]
+pub(crate) struct Headroom {
+    bytes: Cell<Option<u64>>,
+    /// Bytes that may be allocated before the measurement is repeated.
+    credit: Cell<u64>,
+}
+
+impl Headroom {
+    pub(crate) fn invalidate(&self) {
+        self.bytes.set(None);
+    }
+}
+
+/// What to do with a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// Propose it.
+    Admit,
+    /// Ask again when an entry in flight has been applied.
+    Wait,
+    /// Answer `-OOM`.
+    Reject,
+}
+
+impl Shard {
+    /// Decides about a write. `reserved` is the sum of [`Estimate::max`] over the writes in flight.
+    pub fn admit(&self, estimate: Estimate, reserved: u64) -> Admission {
+        let (room, limit) = (self.room(), self.frontend().options().memory);
+        if estimate.min > room {
+            let fits_after_eviction = limit.is_some_and(|it| estimate.min <= overshoot(it));
+            let waits = fits_after_eviction && self.eviction.leaving() > 0;
+            return if waits { Admission::Wait } else { Admission::Reject };
+        }
+        // Reservations are upper bounds. They delay a write until the real usage is known.
+        let may_be_full = limit.is_some_and(|limit| {
+            limit.policy.is_none() && self.used_bytes(limit.bytes) + reserved > limit.bytes
+        });
+        if reserved > 0 && estimate.max > 0 && (may_be_full || reserved + estimate.min > room) {
+            Admission::Wait
+        } else {
+            Admission::Admit
+        }
+    }
+
+    /// Bytes that writes may add to the applied state.
+    pub fn room(&self) -> u64 {
+        let below_ceiling = self.frontend().options().memory.map_or(u64::MAX, |limit| {
+            (limit.bytes + overshoot(limit)).saturating_sub(self.used_bytes(limit.bytes))
+        });
+        below_ceiling.min(self.headroom() / 2)
+    }
+
+    /// The most bytes of replies that one client may have buffered.
+    #[inline]
+    pub fn output_bytes_max(&self) -> usize {
+        (self.headroom() / 2).max(BUFFER_MIN) as usize
+    }
+
+    /// The most bytes of one request or transaction. It is copied into the entry, the log record and
+    /// the keyspace.
+    pub fn request_bytes_max(&self) -> usize {
+        (self.headroom() / 4).max(BUFFER_MIN) as usize
+    }
+
+    /// The most bytes that the verification of a snapshot may buffer for one value. The decoded value
+    /// can be ten times as large, and counts towards `maxmemory` while it exists.
+    pub(crate) fn check_buffer_bytes(&self) -> usize {
+        let limit = self.frontend().options().memory.map_or(u64::MAX, |limit| limit.bytes);
+        (limit / 128).min(self.headroom() / 32).max(1 << 20) as usize
+    }
+
+    /// Notes that about `bytes` were allocated, so that the headroom is measured again in time.
+    #[inline]
+    pub fn note_allocation(&self, bytes: usize) {
+        let headroom = &self.eviction.headroom;
+        match headroom.credit.get().checked_sub(bytes as u64) {
+            Some(left) => headroom.credit.set(left),
+            None => headroom.invalidate(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn headroom(&self) -> u64 {
+        self.eviction.headroom.bytes.get().unwrap_or_else(|| self.measure_headroom())
+    }
+
+    #[cold]
+    fn measure_headroom(&self) -> u64 {
+        let (headroom, bytes) = (&self.eviction.headroom, self.frontend().available_bytes());
+        headroom.bytes.set(Some(bytes));
+        // Small keys occupy several times the bytes of their requests.
+        headroom.credit.set((bytes / 32).max(256 << 10));
+        bytes
+    }
+}
+
+fn overshoot(limit: MemoryLimit) -> u64 {
+    (limit.bytes / 2).max(OVERSHOOT_MIN)
+}

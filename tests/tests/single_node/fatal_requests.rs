@@ -1,0 +1,207 @@
+//! No request crashes or exhausts a node, and whatever it has accepted is there after a restart.
+
+use quoris_resp::Reply;
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::wait;
+use quoris_tests::wire::{Wire, info, say, text};
+
+const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const MB: u64 = 1 << 20;
+
+/// A node whose address space is limited, so that a failure cannot exhaust the machine.
+fn limited(megabytes: u64, arguments: &[&str]) -> Node {
+    let limit = format!("--as={}", megabytes * MB);
+    Node::start_by(&["prlimit", &limit], arguments)
+}
+
+/// Sends all requests at once and returns their replies.
+fn pipeline(node: &Node, lines: impl IntoIterator<Item = String>) -> Vec<Reply> {
+    let lines: Vec<String> = lines.into_iter().map(|line| line + "\r\n").collect();
+    let mut wire = Wire::connect(node.address()).unwrap();
+    wire.send(lines.concat().as_bytes()).unwrap();
+    lines.iter().map(|_| wire.reply().unwrap()).collect()
+}
+
+fn in_multi(lines: impl IntoIterator<Item = String>) -> impl Iterator<Item = String> {
+    ["MULTI".to_owned()].into_iter().chain(lines).chain(["EXEC".to_owned()])
+}
+
+fn refused(replies: &[Reply]) -> usize {
+    replies.iter().filter(|reply| text(reply).contains(OOM)).count()
+}
+
+fn used(node: &Node) -> u64 {
+    info(node.address(), "used_memory").unwrap()
+}
+
+/// Restarts a node and checks that it has the same keys.
+fn restart(node: &mut Node) {
+    let keys = say(node.address(), "DBSIZE");
+    node.kill();
+    node.restart();
+    assert_eq!(say(node.address(), "DBSIZE"), keys);
+}
+
+#[test]
+fn streams_survive_a_snapshot_whatever_was_deleted() {
+    let mut node = Node::start(&[]);
+    for (key, lines) in [
+        ("x", ["XDEL x 3-0", "XSETID x 3-0 MAXDELETEDID 1-0", "XSETID x 2-0"]),
+        ("y", ["XDEL y 3-0", "XTRIM y MINID 3-0", "XLEN y"]),
+    ] {
+        pipeline(&node, (1..=3).map(|ms| format!("XADD {key} {ms}-0 f v")));
+        pipeline(&node, lines.map(str::to_owned));
+    }
+    // Two snapshots, so that the log no longer reaches back to the start.
+    for _ in 0..2 {
+        say(node.address(), "INCR n");
+        assert_eq!(say(node.address(), "SAVE"), "OK");
+    }
+    restart(&mut node);
+    assert!(!node.log().contains("damaged"), "{}", node.log());
+    assert_eq!(say(node.address(), "XLEN x"), "2");
+}
+
+#[test]
+fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
+    let mut node = limited(2048, &["--maxmemory", "100mb"]);
+    assert_eq!(
+        refused(&pipeline(&node, (0..30).map(|n| format!("SETBIT day:{n} 4000000000 1")))),
+        30
+    );
+    let members = "for i = 1, 100 do redis.call('sadd', KEYS[1], string.rep('m', 100000) .. i) end";
+    for request in [
+        "SETRANGE k:# 10000000 x",
+        "BITFIELD k:# SET u8 80000000 1",
+        "COPY string k:#",
+        "BITOP OR k:# string",
+        "SUNIONSTORE k:# set",
+        "SORT set ALPHA STORE k:#",
+    ] {
+        say(node.address(), "FLUSHALL");
+        let sources =
+            [format!("EVAL \"{members}\" 1 set"), "SETRANGE string 10000000 x".to_owned()];
+        wait::until("the memory is free again", || {
+            (used(&node) < 60 * MB && refused(&pipeline(&node, sources.clone())) == 0).then_some(())
+        });
+        let replies = pipeline(&node, (0..60).map(|n| request.replace("k:#", &format!("k:{n}"))));
+        assert!((45..58).contains(&refused(&replies)), "{request}: {}", refused(&replies));
+        assert!(used(&node) < 160 * MB, "{request}: {}", used(&node));
+        assert!(say(node.address(), "SET small 1").contains(OOM));
+    }
+    restart(&mut node);
+}
+
+#[test]
+fn a_transaction_that_does_not_fit_is_aborted() {
+    let node = limited(2048, &["--maxmemory", "100mb"]);
+    let replies = pipeline(&node, in_multi((0..60).map(|n| format!("SETRANGE k:{n} 10000000 x"))));
+    assert!(text(&replies[61]).contains("EXECABORT") && refused(&replies) == 1);
+    assert_eq!(say(node.address(), "DBSIZE"), "0");
+    // Writes to the same key do not add up.
+    let replies =
+        pipeline(&node, in_multi((0..60).map(|n| format!("SETBIT k {} 1", 80_000_000 + n))));
+    assert_eq!(refused(&replies), 0);
+}
+
+#[test]
+fn eviction_makes_room_for_a_pipeline() {
+    let node = limited(2048, &["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
+    assert!(say(node.address(), "SETBIT b 4294967295 1").contains(OOM));
+    let replies = pipeline(&node, (0..300).map(|n| format!("SETRANGE k:{n} 10000000 x")));
+    assert_eq!(refused(&replies), 0);
+    wait::until("keys are evicted", || (used(&node) < 110 * MB).then_some(()));
+}
+
+#[test]
+fn a_write_beyond_the_limit_of_the_process_is_not_proposed() {
+    for arguments in [&["--maxmemory", "50mb"][..], &[]] {
+        let mut node = limited(400, arguments);
+        assert!(say(node.address(), "SETBIT b 4294967295 1").contains(OOM));
+        let script = ["EVAL", "redis.call('setbit', 'b', 4294967295, 1)", "0"];
+        assert!(text(&Wire::connect(node.address()).unwrap().call(&script).unwrap()).contains(OOM));
+        let replies = pipeline(&node, (0..100).map(|n| format!("SETRANGE k:{n} 10000000 x")));
+        assert!((30..100).contains(&refused(&replies)), "{}", refused(&replies));
+        restart(&mut node);
+    }
+}
+
+#[test]
+fn a_lower_maxmemory_applies_to_the_next_write() {
+    let node = Node::start(&[]);
+    for write in ["SET x 1", "EVAL \"redis.call('set', 'x', 1)\" 0"] {
+        let lines = ["CONFIG SET maxmemory 1", write, "CONFIG SET maxmemory 0", write];
+        let replies = pipeline(&node, lines.map(str::to_owned));
+        assert_eq!((refused(&replies[..2]), refused(&replies[2..])), (1, 0), "{write}");
+    }
+}
+
+#[test]
+fn replies_and_requests_stay_within_the_limit_of_the_process() {
+    let mut node = limited(400, &[]);
+    say(node.address(), "SETRANGE k 10000000 x");
+    assert!(say(node.address(), &format!("MGET{}", " k".repeat(50))).contains("OOM"));
+    let gets = |get: &str| format!("{get}\r\n").repeat(200);
+    for requests in [
+        format!("MULTI\r\n{}EXEC\r\n", gets("GET k")),
+        format!("MULTI\r\n{}EXEC\r\n", gets("GETEX k")),
+        format!("SET a 1\r\n{}", gets("GET k")),
+        format!("MULTI\r\n{}EXEC\r\n", "SELECT 1\r\nSET a 1\r\nFLUSHDB\r\n".repeat(1500)),
+    ] {
+        let mut wire = Wire::connect(node.address()).unwrap();
+        wire.send(format!("{requests}QUIT\r\n").as_bytes()).unwrap();
+        // The client may be disconnected instead of answered.
+        drop(wire.read_to_end());
+        assert_eq!(say(node.address(), "STRLEN k"), "10000001");
+    }
+    let mut wire = Wire::connect(node.address()).unwrap();
+    wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$500000000\r\n").unwrap();
+    assert!((0..500).any(|_| wire.send(&vec![b'x'; 1_000_000]).is_err()));
+    restart(&mut node);
+}
+
+#[test]
+fn replicas_with_other_limits_reach_the_same_decisions() {
+    let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "5000"]);
+    let (leader, followers) = (cluster.leader_of("k"), cluster.followers_of("k"));
+    say(cluster.nodes[leader].address(), "CONFIG SET maxmemory 40mb");
+    say(cluster.nodes[followers[0]].address(), "CONFIG SET maxmemory 1");
+    // The leader cannot foresee the size of a source that the transaction itself creates.
+    let copies = (0..30).map(|n| format!("COPY {{k}} {{k}}:{n}"));
+    let lines = ["SETRANGE {k} 10000000 x".to_owned()].into_iter().chain(copies);
+    pipeline(&cluster.nodes[leader], in_multi(lines));
+    let keys = say(cluster.nodes[leader].address(), "DBSIZE");
+    assert!((2..9).contains(&keys.parse::<u32>().unwrap()), "{keys}");
+    cluster.nodes[followers[1]].kill();
+    cluster.nodes[followers[1]].restart();
+    for follower in followers {
+        let address = cluster.nodes[follower].address();
+        wait::until("the follower has the same keys", || {
+            (say(address, "DBSIZE") == keys).then_some(())
+        });
+    }
+}
+
+#[test]
+fn the_key_that_a_command_uses_is_the_key_that_is_checked() {
+    let node = Node::start(&[]);
+    for line in [
+        "ACL SETUSER app on nopass +@all ~app:* ~STREAMS",
+        "GEOADD app:g 1 1 m",
+        "SET other kept",
+        "XADD secret 1-0 f v",
+        "XGROUP CREATE secret g 0",
+    ] {
+        say(node.address(), line);
+    }
+    for line in [
+        "GEORADIUS app:g 1 1 10 km STORE app:x STORE other",
+        "GEORADIUSBYMEMBER app:g m 10 km STOREDIST app:x STOREDIST other",
+        "XREADGROUP NOACK GROUP g STREAMS STREAMS secret >",
+    ] {
+        let replies = pipeline(&node, ["AUTH app x".to_owned(), line.to_owned()]);
+        assert!(text(&replies[1]).contains("NOPERM"), "{line}: {:?}", replies[1]);
+    }
+    assert_eq!(say(node.address(), "GET other"), "kept");
+}
