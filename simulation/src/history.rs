@@ -10,6 +10,10 @@ pub enum Ask {
     Read,
     /// Write a value into a register.
     Write(u64),
+    /// Write a value with a time to live into a register.
+    WriteExpiring(u64),
+    /// Give the value of a register a new time to live.
+    Expire,
     /// Append a value to a list, or to all lists of a group at once.
     Append(u64),
     /// Read all of the list, or of all lists of a group at once.
@@ -80,6 +84,8 @@ pub enum Told {
     Ok,
     /// The register's value, if it has one.
     Value(Option<u64>),
+    /// Whether the register had a value.
+    Found(bool),
     /// The length of each list after an append.
     Lengths(Vec<u64>),
     /// The lists.

@@ -43,8 +43,10 @@ pub struct Machine {
     pub damage: RefCell<Option<Damage>>,
     /// How long each sync of the log takes, in milliseconds; 0 for a disk that is well.
     pub sync_ms: Arc<AtomicU64>,
-    /// How far its clock is ahead of the others.
-    pub clock_ms: Rc<Cell<i64>>,
+    /// Its wall clock and boot clock.
+    pub clock: Rc<SimulatedClock>,
+    /// `cluster-node-timeout` from the next start on.
+    pub timeout_ms: Cell<u64>,
     /// The revision of the engine's behaviour that its release knows.
     pub release: Cell<u32>,
     /// The directive of this name.
@@ -85,7 +87,9 @@ impl Machine {
     async fn live(&self, random: Random) -> Result<Exit, Box<dyn Error>> {
         let world = self.open_world(random)?;
         loop {
-            let node = Node::start(config(&self.ip, self.appendfsync), &world).await?;
+            let node =
+                Node::start(config(&self.ip, self.appendfsync, self.timeout_ms.get()), &world)
+                    .await?;
             *self.running.borrow_mut() = Rc::downgrade(node.gateway());
             let running = Rc::downgrade(node.gateway());
             let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot)));
@@ -109,7 +113,7 @@ impl Machine {
             disk,
             meta: Arc::new(meta),
             data: Rc::new(data),
-            clock: Rc::new(SimulatedClock(Rc::clone(&self.clock_ms))),
+            clock: self.clock.clone(),
             entropy: Rc::new(entropy),
             journal: Rc::new(NoJournal),
             syncers,
@@ -161,7 +165,7 @@ fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> Syncers {
 }
 
 /// What every node is started with; `ip` is its own address.
-fn config(ip: &str, appendfsync: &str) -> Config {
+fn config(ip: &str, appendfsync: &str, timeout_ms: u64) -> Config {
     let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
     Config::from_flags(&[
         "--bind",
@@ -176,6 +180,8 @@ fn config(ip: &str, appendfsync: &str) -> Config {
         ip,
         "--appendfsync",
         appendfsync,
+        "--cluster-node-timeout",
+        &timeout_ms.to_string(),
         "--protected-mode",
         "no",
         "--tls-cluster",
@@ -192,13 +198,38 @@ fn config(ip: &str, appendfsync: &str) -> Config {
     .expect("these directives exist")
 }
 
-/// Simulated time, and how far the machine's clock is ahead of it.
-struct SimulatedClock(Rc<Cell<i64>>);
+/// A machine's clocks, which deviate from simulated time as much as a fault says.
+#[derive(Default)]
+pub struct SimulatedClock {
+    /// How far the wall clock is ahead.
+    pub ahead_ms: Cell<i64>,
+    /// By how many thousandths the boot clock runs too fast; negative for too slow.
+    drift: Cell<i32>,
+    /// Simulated time and boot time when the drift last changed.
+    since: Cell<(Duration, Duration)>,
+}
+
+impl SimulatedClock {
+    /// Changes the rate of the boot clock at simulated time `now`, without a step.
+    pub fn set_drift(&self, now: Duration, thousandths: i32) {
+        self.since.set((now, self.boot_time_at(now)));
+        self.drift.set(thousandths);
+    }
+
+    fn boot_time_at(&self, now: Duration) -> Duration {
+        let (at, boot_time) = self.since.get();
+        boot_time + now.saturating_sub(at) * 1000_u32.saturating_add_signed(self.drift.get()) / 1000
+    }
+}
 
 impl Clock for SimulatedClock {
     fn unix_ms(&self) -> u64 {
         let passed = turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64;
-        (BEGINNING_MS + passed).saturating_add_signed(self.0.get())
+        (BEGINNING_MS + passed).saturating_add_signed(self.ahead_ms.get())
+    }
+
+    fn boot_time(&self) -> Duration {
+        self.boot_time_at(turmoil::sim_elapsed().unwrap_or_default())
     }
 }
 

@@ -109,10 +109,31 @@ const MISTAKES: &[Mistake] = &[
         what: "a leader answers reads after its lease has run out",
         theme: "outages",
         file: "node/consensus/src/lease.rs",
-        right: "self.since_base(now) < self.0.deadline.load(Ordering::Relaxed)
-    }",
-        wrong: "self.since_base(now) < u64::MAX && self.led_term().is_some()
-    }",
+        right: "deadline == FOREVER || nanos(boot_time()) < deadline",
+        wrong: "deadline != NONE || nanos(boot_time()) < deadline",
+    },
+    Mistake {
+        what: "a leader computes its lease from its own timeout",
+        theme: "clocks",
+        file: "node/consensus/src/timing.rs",
+        right: "granted.min(self.election_max) * 9 / 10",
+        wrong: "granted.max(self.election_max) * 9 / 10",
+    },
+    Mistake {
+        what: "a follower that restarts with a shorter timeout forgets the lease that it granted",
+        theme: "clocks",
+        file: "node/consensus/src/log/ballot.rs",
+        right: "return Ok(Duration::from_millis(millis));",
+        wrong: "return Ok(timeout);",
+    },
+    Mistake {
+        what: "reads hide expired keys by the local clock",
+        theme: "clocks",
+        file: "node/gateway/src/gateway.rs",
+        right: "fn expires_by_local_clock(&self) -> bool {
+        self.upstream.is_on()",
+        wrong: "fn expires_by_local_clock(&self) -> bool {
+        true",
     },
     Mistake {
         what: "followers draw other random numbers than their leader",

@@ -83,7 +83,8 @@ impl Scenario {
         shape.shards = self.shards.unwrap_or(shape.shards);
         let nodes = Nodes::start(&mut sim, shape, random.next_u64());
         let schedule = faults::schedule(&mut random.fork(1), (theme, shape), FAULTS);
-        let drawn = Workload::draw(&mut random.fork(3), WORKLOADS, |it| theme.suits(it));
+        let mut drawn = Workload::draw(&mut random.fork(3), WORKLOADS, |it| theme.suits(it));
+        drawn.extend((theme == Theme::Clocks).then_some(Workload::Expiry));
         let workloads = self.only.map_or(drawn, |only| vec![only]);
         let run = Run {
             stage: Stage::new(sim, nodes),

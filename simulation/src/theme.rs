@@ -22,7 +22,7 @@ pub enum Theme {
     Moves,
     /// Nodes join and leave.
     Members,
-    /// Clocks are apart and jump.
+    /// Clocks are apart, jump and drift, and nodes have different timeouts.
     Clocks,
     /// Nodes are of an old release, and are upgraded one by one.
     Upgrades,
@@ -41,6 +41,8 @@ pub(crate) struct Shape {
     pub release: u32,
     /// The directive of this name.
     pub appendfsync: &'static str,
+    /// The `cluster-node-timeout` that the nodes have at first.
+    pub timeout_ms: u64,
 }
 
 impl Shape {
@@ -86,9 +88,16 @@ impl Theme {
 
     /// The nodes that it needs.
     pub(crate) fn shape(self) -> Shape {
-        let shape = Shape { shards: 1, spares: 0, release: ENGINE_VERSION, appendfsync: "always" };
+        let shape = Shape {
+            shards: 1,
+            spares: 0,
+            release: ENGINE_VERSION,
+            appendfsync: "always",
+            timeout_ms: 400,
+        };
         match self {
-            Theme::Outages | Theme::Storage | Theme::Clocks => shape,
+            Theme::Outages | Theme::Storage => shape,
+            Theme::Clocks => Shape { timeout_ms: 1600, ..shape },
             Theme::Unsynced => Shape { appendfsync: "no", ..shape },
             Theme::Moves => Shape { shards: 2, ..shape },
             Theme::Members => Shape { spares: 2, ..shape },
@@ -123,6 +132,8 @@ impl Theme {
             Theme::Clocks => &[
                 (3, clocks::jump),
                 (2, clocks::apart),
+                (2, clocks::retime),
+                (4, clocks::isolate_leader),
                 (2, power::crash_leader),
                 (1, power::crash_all),
                 (1, links::partition),

@@ -79,6 +79,7 @@ impl Nodes {
                 release,
                 is_up,
                 appendfsync: shape.appendfsync,
+                timeout_ms: Cell::new(shape.timeout_ms),
                 ..Machine::default()
             });
             let (entropy, lives) = (random.next_u64(), Cell::new(0));
@@ -119,7 +120,21 @@ impl Nodes {
 
     /// Has the clock of a machine show another time than it is.
     pub fn set_clock(&self, at: usize, ahead_ms: i64) {
-        self.machines[at].clock_ms.set(ahead_ms);
+        self.machines[at].clock.ahead_ms.set(ahead_ms);
+    }
+
+    /// Has the boot clock of a machine run too fast or too slow from simulated time `now` on.
+    pub fn set_drift(&self, at: usize, now: Duration, thousandths: i32) {
+        self.machines[at].clock.set_drift(now, thousandths);
+    }
+
+    /// Restarts a node with another `cluster-node-timeout`. One that is down stays down.
+    pub fn set_timeout(&mut self, sim: &mut Sim<'static>, at: usize, timeout_ms: u64) {
+        self.machines[at].timeout_ms.set(timeout_ms);
+        if self.machines[at].is_up.get() {
+            self.kill(sim, at);
+            self.restart(sim, at);
+        }
     }
 
     /// How long the log of a machine takes to be synced; none for a disk that is well.

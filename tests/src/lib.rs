@@ -12,6 +12,7 @@
 
 pub mod binaries;
 pub mod certificates;
+pub mod clock;
 pub mod cluster;
 pub mod collector;
 pub mod following;

@@ -47,6 +47,11 @@ pub(super) async fn keep_balance(cluster: Rc<Cluster>, group: GroupHandle) {
             continue;
         }
         let Some(heir) = cluster.better_leader(&last.0) else { continue };
+        let skew = group.clock_skew(cluster.clock.unix_ms());
+        if skew.is_some_and(|skew| skew.is_outlier(heir.raft_id())) {
+            // It would hand leadership back at once.
+            continue;
+        }
         tracing::info!("node {heir} is to lead this shard: its machine has fewer leaders");
         if let Err(error) = group.transfer_leader(heir.raft_id()).await {
             tracing::info!("hand leadership over to node {heir}: {error}");

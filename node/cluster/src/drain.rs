@@ -22,9 +22,6 @@ use super::{Cluster, pings};
 /// Between two looks whether it leads something after all.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// After so long without a leader it is no time to be choosy.
-const PATIENCE: Duration = Duration::from_secs(3);
-
 /// Who is drained.
 #[derive(Debug, Default)]
 pub(super) struct Drained {
@@ -88,12 +85,14 @@ impl Cluster {
 pub(super) async fn keep_drained(cluster: Rc<Cluster>, group: GroupHandle) {
     let mut orders = cluster.drained.is_on.subscribe();
     let (mut led_at, mut is_back) = (Instant::now(), false);
+    let leaderless_max = cluster.timing().leaderless_timeout();
+    let mut has_reported = false;
     loop {
         let is_drained = *orders.borrow_and_update();
-        if group.leader().is_some() {
-            led_at = Instant::now();
-        }
-        let stands_back = is_drained && led_at.elapsed() < PATIENCE;
+        // `group.leader()` is no evidence: a follower remembers a dead leader until an election.
+        let evidence = if group.is_leader() { Some(Instant::now()) } else { group.heard_leader() };
+        led_at = evidence.map_or(led_at, |at| at.max(led_at));
+        let stands_back = is_drained && led_at.elapsed() < leaderless_max;
         if stands_back != is_back && !cluster.is_removed() {
             group.stand_back(stands_back);
             is_back = stands_back;
@@ -107,9 +106,11 @@ pub(super) async fn keep_drained(cluster: Rc<Cluster>, group: GroupHandle) {
         if group.is_leader()
             && group.has_other_voters()
             && let Err(error) = group.hand_over(|node| cluster.may_lead(node)).await
+            && !std::mem::replace(&mut has_reported, true)
         {
             tracing::info!("drained, but leading group {}: {error}", group.group());
         }
+        has_reported &= group.is_leader();
         sleep(LOOK).await;
     }
 }

@@ -1,39 +1,52 @@
-//! When a leader may answer reads from its own memory.
+//! The leader lease, which lets a leader serve linearizable reads without a round trip (Raft
+//! dissertation, section 6.4.1).
 //!
-//! A follower that acknowledges a leader promises not to help elect another
-//! one for `election_max`. So for that long after the moment at which the
-//! leader *sent* what a majority acknowledged, there is no other leader, and
-//! what it has applied is the newest state there is. [`Lease`] caches that
-//! deadline, less a margin for clocks that run at different speeds, so that
-//! asking is a comparison.
+//! A follower that acknowledges an append promises not to help elect another leader for some time,
+//! and states that time in its reply. The leader counts each promise from the moment it *sent* the
+//! request, less a margin for clock drift ([`Timing::lease_for`]). The lease lasts as long as the
+//! promises of a quorum do, so it never depends on the nodes having equal timeouts. A follower keeps
+//! its promise across a restart: see [`crate::quarantine`].
 //!
-//! A deadline alone is not enough, because the promise has holes, and each of
-//! them must be closed *before* it can be used:
+//! The leader measures the lease with [`Clock::boot_time`](crate::Clock::boot_time), which includes
+//! time spent suspended. Followers use the monotonic clock, which can only lengthen a promise.
 //!
-//! - The leader itself may vote for somebody else once it has stepped down.
-//!   Its vote goes through [`Lease::vote_saved`] before it is sent, and takes
-//!   the lease with it.
-//! - A leadership transfer tells the followers to forget their promise. It
-//!   goes through [`Lease::revoke`] before the first of them is told, whoever
-//!   started it. Since openraft never resumes a term after a failed transfer,
-//!   there is no lease in that term any more.
-//! - A leader that cannot write ([`Lease::poison`]) leads no longer.
+//! Three events end a lease early, each *before* another node can act on it:
+//!
+//! - The leader votes for another node. The vote passes [`Lease::vote_saved`] before it is sent.
+//! - A leadership transfer releases the followers from their promises. It passes [`Lease::revoke`]
+//!   before the first follower is told. openraft never resumes a term after a failed transfer, so
+//!   there is no lease for the rest of the term.
+//! - The leader's storage fails ([`Lease::poison`]).
+//!
+//! openraft's own lease is never sufficient for a read: it assumes equal timeouts, has no margin and
+//! ignores suspended time.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use openraft::Instant as _;
+use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::clock::NodeClock;
 use crate::timing::Timing;
-use crate::types::{Raft, RaftId, Vote};
+use crate::types::{Raft, RaftId, TypeConfig, Vote};
 
 /// Terms are stored plus one, so that zero can mean "none".
 const NONE: u64 = 0;
 
-/// Shared by everything in a group that can end a leadership.
+/// The deadline of a sole voter, which needs no promises.
+const FOREVER: u64 = u64::MAX;
+
+/// How long a computed deadline is cached. It must be well below the shortest election timeout: the
+/// voters that a membership change adds promise at least that long when they acknowledge the change,
+/// so a deadline computed for the previous voters is gone before the new ones can hold an election.
+const CACHE_LIFETIME: Duration = Duration::from_millis(10);
+
+/// Shared by everything in a group that can extend or end a lease.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease(Arc<Inner>);
 
@@ -41,11 +54,37 @@ pub(crate) struct Lease(Arc<Inner>);
 struct Inner {
     me: RaftId,
     base: Instant,
-    /// Nanoseconds since `base`.
+    /// When the lease ends, in nanoseconds of boot time.
     deadline: AtomicU64,
+    /// When `deadline` must be recomputed, in nanoseconds since `base`.
+    cached_until: AtomicU64,
     led_term: AtomicU64,
     revoked_term: AtomicU64,
     poisoned: AtomicBool,
+    /// The followers' promises in the term that this node leads.
+    promises: Mutex<BTreeMap<RaftId, Promise>>,
+    /// Signalled when a follower states a different timeout than before.
+    timeout_changed: Notify,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Promise {
+    /// How long the leader may rely on it, in nanoseconds of boot time.
+    until: u64,
+    /// The election timeout that the follower stated last.
+    timeout: Duration,
+}
+
+/// A follower's acknowledgement of an append.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grant {
+    pub(crate) follower: RaftId,
+    /// The term of the request.
+    pub(crate) term: u64,
+    /// The leader's boot time before it sent the request.
+    pub(crate) sent_at: Duration,
+    /// For how long the follower refuses to vote; zero if it did not say.
+    pub(crate) timeout: Duration,
 }
 
 impl Lease {
@@ -54,52 +93,91 @@ impl Lease {
             me,
             base: Instant::now(),
             deadline: AtomicU64::new(NONE),
+            cached_until: AtomicU64::new(NONE),
             led_term: AtomicU64::new(NONE),
             revoked_term: AtomicU64::new(NONE),
             poisoned: AtomicBool::new(false),
+            promises: Mutex::default(),
+            timeout_changed: Notify::new(),
         }))
     }
 
-    /// Whether reads may be answered at `now`.
-    pub(crate) fn holds(&self, now: Instant) -> bool {
-        self.since_base(now) < self.0.deadline.load(Ordering::Relaxed)
-    }
-
-    /// The same after a look at what openraft has last heard of a majority, if need be.
+    /// Whether reads that have already arrived may be served. `now` only ages the cached deadline.
     #[inline]
-    pub(crate) fn holds_by(&self, raft: &Raft, timing: &Timing, now: Instant) -> bool {
-        self.holds(now) || self.look_up(raft, timing, now)
+    pub(crate) fn is_valid(&self, raft: &Raft, clock: &NodeClock, now: Instant) -> bool {
+        let now = nanos(now.saturating_duration_since(self.0.base));
+        let is_cached = now < self.0.cached_until.load(Ordering::Relaxed);
+        if is_cached && self.holds(|| clock.boot_time()) {
+            return true;
+        }
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        if !self.is_ready(&metrics) {
+            return false;
+        }
+        self.renew(metrics.membership_config.membership().get_joint_config());
+        self.0.cached_until.store(now + nanos(CACHE_LIFETIME), Ordering::Relaxed);
+        self.holds(|| clock.boot_time())
     }
 
-    fn look_up(&self, raft: &Raft, timing: &Timing, now: Instant) -> bool {
+    #[inline]
+    fn holds(&self, boot_time: impl FnOnce() -> Duration) -> bool {
+        let deadline = self.0.deadline.load(Ordering::Relaxed);
+        deadline == FOREVER || nanos(boot_time()) < deadline
+    }
+
+    /// Whether this node leads and has applied an entry of its own term. Until then its state may
+    /// lack writes that the previous leader acknowledged.
+    pub(crate) fn is_ready(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let Some(term) = self.led_term() else { return false };
-        let acked_at = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let vote = &metrics.vote;
-            let leads = metrics.running_state.is_ok()
-                && vote.committed
-                && vote.leader_id.voted_for == self.0.me
-                && vote.leader_id.term == term;
-            // A leader's state is up to date only once it has applied an entry
-            // of its own term: until then it may lack what the last one
-            // acknowledged.
-            let is_ready =
-                metrics.last_applied.is_some_and(|applied| applied.leader_id.term == term);
-            if !leads || !is_ready {
-                return false;
-            }
-            if metrics.membership_config.voter_ids().eq([self.0.me]) {
-                Some(now)
-            } else {
-                // Reckoned from `now`, which is not later than the present, so
-                // that the result is not later than the true moment.
-                metrics.last_quorum_acked.and_then(|acked| now.checked_sub(acked.elapsed()))
-            }
+        metrics.running_state.is_ok()
+            && metrics.vote == Vote::new_committed(term, self.0.me)
+            && metrics.last_applied.is_some_and(|applied| applied.leader_id.term == term)
+    }
+
+    /// Recomputes the deadline. During a membership change, each of the two voter sets needs a
+    /// majority.
+    fn renew(&self, voter_sets: &[BTreeSet<RaftId>]) {
+        let promises = self.promises();
+        let majority_until = |voters: &BTreeSet<RaftId>| {
+            let until = |voter: &RaftId| match promises.get(voter) {
+                _ if *voter == self.0.me => FOREVER,
+                promise => promise.map_or(NONE, |promise| promise.until),
+            };
+            let mut deadlines: Vec<u64> = voters.iter().map(until).collect();
+            deadlines.sort_unstable_by(|one, other| other.cmp(one));
+            deadlines.get(voters.len() / 2).copied().unwrap_or(NONE)
         };
-        let Some(acked_at) = acked_at else { return false };
-        self.renew(term, acked_at, timing.lease());
-        self.holds(now)
+        // Once a removed leader's last follower is the sole voter, it elects itself without delay.
+        let is_voter = voter_sets.iter().all(|voters| voters.contains(&self.0.me));
+        let deadline = voter_sets.iter().map(majority_until).min();
+        let deadline = deadline.filter(|_| is_voter && self.is_possible());
+        self.0.deadline.store(deadline.unwrap_or(NONE), Ordering::Relaxed);
+    }
+
+    /// Records a follower's promise, unless it belongs to an earlier term.
+    pub(crate) fn granted(&self, grant: Grant, timing: &Timing) {
+        if self.led_term() != Some(grant.term) {
+            return;
+        }
+        let mut promises = self.promises();
+        let promise = promises.entry(grant.follower).or_default();
+        promise.until = promise.until.max(nanos(grant.sent_at + timing.lease_for(grant.timeout)));
+        if std::mem::replace(&mut promise.timeout, grant.timeout) != grant.timeout {
+            self.0.timeout_changed.notify_one();
+        }
+    }
+
+    /// The shortest election timeout that any of `voters` has stated in this term.
+    pub(crate) fn shortest_timeout(&self, voters: &BTreeSet<RaftId>) -> Option<Duration> {
+        let promises = self.promises();
+        let timeouts = voters.iter().filter_map(|voter| Some(promises.get(voter)?.timeout));
+        timeouts.filter(|timeout| !timeout.is_zero()).min()
+    }
+
+    /// Completes when [`Lease::shortest_timeout`] may have changed. For one waiter only.
+    pub(crate) async fn timeout_changed(&self) {
+        self.0.timeout_changed.notified().await;
     }
 
     /// The term in which this node leads, if it does.
@@ -107,18 +185,10 @@ impl Lease {
         self.0.led_term.load(Ordering::Relaxed).checked_sub(1)
     }
 
-    /// Whether a lease can be had in the term that this node leads.
-    pub(crate) fn is_possible(&self) -> bool {
+    /// Whether this node leads and has not revoked its lease in this term.
+    fn is_possible(&self) -> bool {
         let led = self.0.led_term.load(Ordering::Relaxed);
         led != NONE && led != self.0.revoked_term.load(Ordering::Relaxed)
-    }
-
-    /// Extends the lease to `length` after `acked_at`, when a majority's last
-    /// acknowledgement was sent, provided this node still leads `term`.
-    pub(crate) fn renew(&self, term: u64, acked_at: Instant, length: Duration) {
-        if self.led_term() == Some(term) && self.is_possible() {
-            self.0.deadline.store(self.since_base(acked_at + length), Ordering::Relaxed);
-        }
     }
 
     /// A vote is about to be written, and sent only after that.
@@ -129,6 +199,7 @@ impl Lease {
         let led = if leads { vote.leader_id.term + 1 } else { NONE };
         if self.0.led_term.swap(led, Ordering::Relaxed) != led {
             self.0.deadline.store(NONE, Ordering::Relaxed);
+            self.promises().clear();
         }
     }
 
@@ -145,68 +216,103 @@ impl Lease {
         self.0.deadline.store(NONE, Ordering::Relaxed);
     }
 
-    fn since_base(&self, at: Instant) -> u64 {
-        let elapsed = at.saturating_duration_since(self.0.base).as_nanos();
-        u64::try_from(elapsed).expect("a process runs for less than 584 years")
+    fn promises(&self) -> MutexGuard<'_, BTreeMap<RaftId, Promise>> {
+        self.0.promises.lock().expect("no panic while held")
     }
+}
+
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).expect("a machine runs for less than 584 years")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LENGTH: Duration = Duration::from_millis(360);
+    const TERM: u64 = 5;
 
-    fn leading(term: u64) -> (Lease, Instant) {
+    fn leader() -> Lease {
         let lease = Lease::new(1);
-        let now = lease.0.base + Duration::from_secs(1);
-        lease.vote_saved(&Vote::new_committed(term, 1));
-        (lease, now)
+        lease.vote_saved(&Vote::new_committed(TERM, 1));
+        lease
+    }
+
+    /// Records a promise for a request sent at time zero by a leader whose own timeout is 4 s.
+    fn grant(lease: &Lease, term: u64, follower: RaftId, timeout_ms: u64) {
+        let (sent_at, timeout) = (Duration::ZERO, Duration::from_millis(timeout_ms));
+        lease.granted(Grant { follower, term, sent_at, timeout }, &Timing::default().scaled(10.0));
+    }
+
+    fn deadline_ms(lease: &Lease, voter_sets: &[&[RaftId]]) -> u64 {
+        let sets: Vec<_> = voter_sets.iter().map(|set| set.iter().copied().collect()).collect();
+        lease.renew(&sets);
+        lease.0.deadline.load(Ordering::Relaxed) / 1_000_000
     }
 
     #[test]
-    fn a_lease_runs_out_by_itself() {
-        let (lease, now) = leading(5);
-        assert!(!lease.holds(now), "nobody has acknowledged this leader yet");
-        lease.renew(5, now, LENGTH);
-        assert!(lease.holds(now + LENGTH - Duration::from_nanos(1)));
-        assert!(!lease.holds(now + LENGTH));
+    fn the_lease_lasts_as_long_as_the_promises_of_a_quorum() {
+        let lease = leader();
+        assert_eq!(deadline_ms(&lease, &[&[1, 2, 3]]), 0);
+        for (follower, timeout_ms) in [(2, 100), (3, 1000), (4, 60_000), (5, 0)] {
+            grant(&lease, TERM, follower, timeout_ms);
+        }
+        let table: [(&[&[RaftId]], u64); 7] = [
+            (&[&[1, 2]], 90),
+            (&[&[1, 2, 3]], 900),
+            (&[&[1, 4]], 3600),
+            (&[&[1, 5]], 0),
+            (&[&[1, 2, 3, 4, 5]], 900),
+            (&[&[1, 3, 4], &[1, 2, 5]], 90),
+            (&[&[4]], 0),
+        ];
+        for (voter_sets, expected_ms) in table {
+            assert_eq!(deadline_ms(&lease, voter_sets), expected_ms, "{voter_sets:?}");
+        }
+        let shortest = lease.shortest_timeout(&BTreeSet::from([1, 3, 4, 5]));
+        assert_eq!(shortest, Some(Duration::from_secs(1)));
     }
 
     #[test]
-    fn a_vote_for_another_takes_the_lease_along() {
+    fn a_lease_expires_unless_the_leader_is_the_sole_voter() {
+        let lease = leader();
+        grant(&lease, TERM, 2, 100);
+        deadline_ms(&lease, &[&[1, 2]]);
+        assert!(lease.holds(|| Duration::from_millis(89)));
+        assert!(!lease.holds(|| Duration::from_millis(90)));
+        deadline_ms(&lease, &[&[1]]);
+        assert!(lease.holds(|| unreachable!("a sole voter does not read the clock")));
+    }
+
+    #[test]
+    fn a_vote_for_another_node_ends_the_lease() {
         for vote in [Vote::new(6, 2), Vote::new_committed(6, 2), Vote::new(6, 1)] {
-            let (lease, now) = leading(5);
-            lease.renew(5, now, LENGTH);
+            let lease = leader();
+            grant(&lease, TERM, 2, 100);
+            deadline_ms(&lease, &[&[1, 2]]);
             lease.vote_saved(&vote);
-            assert!(!lease.holds(now), "{vote}");
-            lease.renew(5, now, LENGTH);
-            assert!(!lease.holds(now), "a late acknowledgement of a past term");
-            assert_eq!(lease.led_term(), None);
+            assert!(!lease.holds(|| Duration::ZERO), "{vote}");
+            lease.vote_saved(&Vote::new_committed(7, 1));
+            grant(&lease, TERM, 2, 100);
+            assert_eq!(deadline_ms(&lease, &[&[1, 2]]), 0, "a late reply from an earlier term");
         }
     }
 
     #[test]
     fn a_transfer_ends_the_lease_for_the_term_but_not_for_the_next() {
-        let (lease, now) = leading(5);
-        lease.renew(5, now, LENGTH);
+        let lease = leader();
         lease.revoke();
-        assert!(!lease.holds(now));
-        lease.renew(5, now, LENGTH);
-        assert!(!lease.holds(now));
+        grant(&lease, TERM, 2, 100);
+        assert_eq!(deadline_ms(&lease, &[&[1, 2]]), 0);
         lease.vote_saved(&Vote::new_committed(7, 1));
-        lease.renew(7, now, LENGTH);
-        assert!(lease.holds(now));
+        grant(&lease, 7, 2, 100);
+        assert_eq!(deadline_ms(&lease, &[&[1, 2]]), 90);
     }
 
     #[test]
     fn a_node_that_cannot_write_never_leads_again() {
-        let (lease, now) = leading(5);
-        lease.renew(5, now, LENGTH);
+        let lease = leader();
         lease.poison();
-        assert!(!lease.holds(now));
         lease.vote_saved(&Vote::new_committed(6, 1));
-        lease.renew(6, now, LENGTH);
-        assert!(!lease.holds(now));
+        assert_eq!(deadline_ms(&lease, &[&[1]]), 0);
     }
 }

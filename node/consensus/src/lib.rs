@@ -27,16 +27,17 @@
 //! # The way of a read
 //!
 //! The leader answers reads from its own memory, which is only right while
-//! nobody else can be leader. A follower that acknowledges anything promises
-//! not to elect another leader for `election_max`; so what a majority
-//! acknowledged gives the leader a *lease*, counted from the moment it *sent*
-//! what they acknowledged. [`GroupHandle::can_read`] compares the clock with the
-//! cached end of that lease, and [`GroupHandle::renew_lease`] asks the group.
+//! no other node can be leader. A follower that acknowledges anything promises
+//! not to elect another leader for its own `election_max`, and states that time;
+//! so what a majority acknowledged gives the leader a *lease*, counted from the
+//! moment it *sent* what they acknowledged. [`GroupHandle::can_read`] compares the
+//! clock with the end of that lease, and [`GroupHandle::renew_lease`] asks the group.
 //!
 //! Four things break this if they are forgotten:
 //!
 //! 1. **A follower that restarts has forgotten its promise.** It neither votes
-//!    nor campaigns for `election_max` after a start, unless it is alone.
+//!    nor campaigns after a start, for the longest `election_max` that it may
+//!    have promised, unless it is alone.
 //! 2. **A transfer of leadership voids all promises**, that being its point. The
 //!    leader gives up its lease before it tells anybody, and gets none again in
 //!    that term, even if the transfer fails.
@@ -46,10 +47,9 @@
 //! 4. **A deposed leader may vote.** Its promise to itself ends with its
 //!    leadership; so the lease ends before any vote for another leaves the node.
 //!
-//! What it rests on: that the nodes' monotonic clocks run at the same speed to
-//! within ten percent (they need not show the same time), and that a clock does
-//! not stop while its machine is suspended and others go on. Whoever moves live
-//! virtual machines around should know the second.
+//! The lease assumes that the leader's [`Clock::boot_time`] runs at most ten
+//! percent slower than its followers' monotonic clocks, also while its machine is
+//! paused. Wall clocks do not matter.
 //!
 //! # Another leader
 //!
@@ -114,6 +114,7 @@
 mod archiving;
 mod audience;
 mod bus;
+mod clock;
 mod codec;
 mod fault;
 mod group;
@@ -143,6 +144,7 @@ pub use bus::{
     Admin, Admission, Announcement, Arrivals, Bus, Consignment, Interests, Messages, Parcels,
     ProposeError, Receipts, Registry, Secret, UNAUTHENTICATED_MAX,
 };
+pub use clock::{CLOCK_SKEW_MAX_MS, Clock, ClockSkew, NodeClock};
 pub use group::{
     CopyWriter, GroupError, GroupHandle, GroupOptions, GroupStatus, LogKind, NotLeader, Role,
     Standing, Step, Wanted,

@@ -48,13 +48,13 @@ pub struct Pulse(Arc<Shared>);
 struct Start {
     peers: Peers,
     interval: Duration,
-    stall_max: Duration,
 }
 
 struct Shared {
     base: Instant,
     /// The last sign of life, in nanoseconds since `base`.
     sign: AtomicU64,
+    stall_max_ms: AtomicU64,
     is_over: AtomicBool,
     groups: Mutex<BTreeMap<GroupId, Watched>>,
     start: Mutex<Option<Start>>,
@@ -76,14 +76,21 @@ pub(crate) struct Beat {
 impl Pulse {
     /// Watches over nobody yet. Never under simulation.
     pub fn new(peers: &Peers, timing: Timing, stall_max: Duration) -> Self {
-        let start = Start { peers: peers.clone(), interval: timing.heartbeat, stall_max };
+        // Followers may have shorter timeouts than this node.
+        let interval = timing.heartbeat.min(Timing::default().heartbeat);
+        let start = Start { peers: peers.clone(), interval };
         Self(Arc::new(Shared {
             base: Instant::now(),
             sign: AtomicU64::new(0),
+            stall_max_ms: AtomicU64::new(stall_max.as_millis() as u64),
             is_over: AtomicBool::new(false),
             groups: Mutex::default(),
             start: Mutex::new(Some(start)),
         }))
+    }
+
+    pub(crate) fn set_stall_max(&self, stall_max: Duration) {
+        self.0.stall_max_ms.store(stall_max.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Starts the thread that watches the calling one, which must be the node thread, unless that has
@@ -99,7 +106,7 @@ impl Pulse {
     fn start(&self, start: &Start) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let peers = start.peers.apart();
-        let watch = watch(Arc::clone(&self.0), peers, start.interval, start.stall_max);
+        let watch = watch(Arc::clone(&self.0), peers, start.interval);
         std::thread::Builder::new()
             .name("quoris-pulse".to_owned())
             .spawn(move || runtime.block_on(watch))?;
@@ -175,11 +182,12 @@ async fn show_life(node: Ending) {
 }
 
 /// Runs on the pulse thread.
-async fn watch(node: Arc<Shared>, peers: Peers, interval: Duration, stall_max: Duration) {
+async fn watch(node: Arc<Shared>, peers: Peers, interval: Duration) {
     let mut last_beat = Instant::now();
     while !node.is_over.load(Ordering::Relaxed) {
         tokio::time::sleep(SIGN_INTERVAL).await;
         let silence = node.silence();
+        let stall_max = Duration::from_millis(node.stall_max_ms.load(Ordering::Relaxed));
         if silence < SILENCE_MIN || silence > stall_max || last_beat.elapsed() < interval {
             continue;
         }

@@ -6,7 +6,8 @@
 //! another one for a while, and the leader answers reads on the strength of it.
 //! A follower that restarts has forgotten when it promised; openraft starts it
 //! with no promise at all. So it keeps out of elections for as long as a
-//! promise can last. It does follow a leader meanwhile, and it may take part
+//! promise can last, according to the timeout that it recorded before making any
+//! (which may be longer than the one it was restarted with). It does follow a leader meanwhile, and it may take part
 //! in an election that the leader itself has asked for.
 //!
 //! A node that is to leave the group votes as ever, because the group may need it

@@ -33,6 +33,12 @@ impl Default for Timing {
 }
 
 impl Timing {
+    /// The timing of a node whose longest election timeout is `timeout`.
+    pub fn for_timeout(timeout: Duration) -> Self {
+        let timeout = timeout.max(Duration::from_millis(8));
+        Self { heartbeat: timeout / 8, election_min: timeout / 2, election_max: timeout }
+    }
+
     /// All durations times `factor`; at least a millisecond each.
     #[must_use]
     pub fn scaled(self, factor: f64) -> Self {
@@ -44,10 +50,11 @@ impl Timing {
         }
     }
 
-    /// How long a leader trusts its followers' last acknowledgement. Shorter
-    /// than what they granted, because two clocks never run alike.
-    pub fn lease(&self) -> Duration {
-        self.election_max.mul_f64(0.9)
+    /// How long a leader relies on a follower's promise not to vote for `granted`. The margin allows
+    /// the leader's clock to run up to 10 % slower than the follower's. The leader's own timeout is
+    /// an upper bound, so that an isolated leader stops serving reads when its operator expects it to.
+    pub fn lease_for(&self, granted: Duration) -> Duration {
+        granted.min(self.election_max) * 9 / 10
     }
 }
 
@@ -193,7 +200,7 @@ mod tests {
     fn the_lease_is_shorter_than_what_followers_grant_at_every_scale() {
         for factor in [0.01, 0.5, 1.0, 37.5] {
             let timing = Timing::default().scaled(factor);
-            assert!(timing.lease() < timing.election_max, "{timing:?}");
+            assert!(timing.lease_for(Duration::MAX) < timing.election_max, "{timing:?}");
             assert!(timing.election_min < timing.election_max, "{timing:?}");
         }
     }

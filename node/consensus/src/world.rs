@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quoris_storage::{Disk, Meta, Syncer};
 
 use crate::bus::Registry;
+use crate::clock::NodeClock;
 use crate::network::peers::Peers;
 use crate::pulse::Pulse;
 use crate::runtime::Scope;
@@ -30,6 +31,8 @@ pub struct World {
     pub peers: Peers,
     /// Where the bus finds this node's groups.
     pub registry: Registry,
+    /// The node's wall clock and boot clock.
+    pub clock: NodeClock,
     /// The node's randomness.
     pub scope: Scope,
     /// Keeps leaders in office while the node thread is busy. None under

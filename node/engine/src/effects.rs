@@ -144,6 +144,8 @@ pub struct Effects {
     pub(crate) charged_before: u64,
     /// Bytes left in its budget, if it has one.
     pub(crate) budget: Option<u64>,
+    /// The time to which the entry set the shard's time back, if it did.
+    pub time_reset_ms: Option<u64>,
     pub(crate) notes: Notes,
     /// The keys that the command that ran last has read, if it is a script.
     pub(crate) script_reads: Vec<Vec<u8>>,

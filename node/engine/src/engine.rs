@@ -30,8 +30,8 @@ use crate::work::Work;
 /// What the leader decided for an entry, so that every replica decides the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
-    /// The time for everything in the entry, in milliseconds since the Unix epoch. Never earlier
-    /// than that of the entry before.
+    /// The time for everything in the entry, in milliseconds since the Unix epoch. A time earlier
+    /// than that of the previous entry counts as that entry's.
     pub now_ms: u64,
     /// The seed of every random choice in the entry.
     pub seed: u64,
@@ -148,8 +148,7 @@ impl Engine {
 
     /// Answers a command that cannot change anything.
     ///
-    /// `now_ms` is the leader's clock and `seed` any number; a time before the last applied stamp
-    /// counts as that stamp's. An error is written as the reply, and returned for statistics.
+    /// A time in `at` before the last applied stamp counts as that stamp's. An error is written as the reply, and returned for statistics.
     ///
     /// # Errors
     /// The client's mistake.
@@ -180,6 +179,7 @@ impl Engine {
             table: &self.table,
             db: at.db,
             now_ms: at.now_ms.max(self.last_stamp.now_ms),
+            expiry_ms: at.expiry_ms.max(self.last_stamp.now_ms),
             version: VERSION,
             rng: RefCell::new(Rng::new(at.seed)),
             lookups: &self.lookups,
@@ -319,8 +319,12 @@ pub enum KeyState {
 pub struct ReadAt {
     /// The selected database, which exists.
     pub db: u16,
-    /// The reader's clock, in milliseconds since the Unix epoch.
+    /// The reader's clock, in milliseconds since the Unix epoch. Determines remaining and idle times,
+    /// but not which keys are visible.
     pub now_ms: u64,
+    /// Keys, fields and members whose deadline is at or before this time are hidden. Zero selects the
+    /// last applied stamp, the only time at which an expiry can no longer be undone.
+    pub expiry_ms: u64,
     /// Seeds random choices of the reply.
     pub seed: u64,
     /// Whether it counts as a use of the keys.
@@ -464,6 +468,9 @@ impl Applying<'_> {
         self.effects.garbage = self.engine.keyspace.take_garbage();
         let head = (self.engine.term, self.engine.last_stamp.seed);
         self.effects.told.advance(&mut self.engine.feed, head);
+        if let Some(now_ms) = self.effects.time_reset_ms {
+            self.engine.last_stamp.now_ms = now_ms;
+        }
         self.effects
     }
 }

@@ -27,6 +27,28 @@ pub struct Expired {
 }
 
 impl Engine {
+    /// Whether an entry stamped `now_ms` might expire anything in database `db`. False is certain.
+    pub fn has_pending_expiry(&self, db: u16, now_ms: u64) -> bool {
+        now_ms > self.last_stamp.now_ms
+            && db < self.keyspace.database_count()
+            && self.keyspace.database(db).may_have_any_expired(now_ms)
+    }
+
+    /// Whether an entry stamped `now_ms` might expire `key`, or one of its fields or members. False is
+    /// certain.
+    pub fn key_has_pending_expiry(&self, db: u16, key: &[u8], now_ms: u64) -> bool {
+        let applied_ms = self.last_stamp.now_ms;
+        if now_ms <= applied_ms || db >= self.keyspace.database_count() {
+            return false;
+        }
+        let (database, key) = (self.keyspace.database(db), self.keyspace.key(key));
+        database.may_have_expired(key.slot, now_ms)
+            && database.get(&key).is_some_and(|entry| match entry.expire_at_ms() {
+                Some(at_ms) if at_ms <= now_ms => at_ms > applied_ms,
+                _ => entry.earliest_deadline_ms().is_some_and(|at_ms| at_ms <= now_ms),
+            })
+    }
+
     /// Does a step of the search for what has expired at `now_ms`, for the leader to propose
     /// `quoris.expire` for. It goes on from `place` and moves that; it finds about `most` keys and
     /// fields, or ends before because of the work. What is not removed is found again by the next

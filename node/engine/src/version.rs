@@ -49,6 +49,9 @@ pub const FAITHFUL: u32 = 6;
 /// every stream that commands can produce.
 pub const RESOURCE_LIMITS: u32 = 7;
 
+/// An operator can set the shard's time back.
+pub const TIME_RESET: u32 = 7;
+
 /// What a client is told that asks for something new too early.
 pub const NOT_YET: CommandError = CommandError::fixed(
     "ERR This form of the command is available once all nodes of the shard run the new release",

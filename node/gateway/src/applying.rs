@@ -272,7 +272,7 @@ impl<'a> BatchRunner<'a> {
         if waits {
             // Whether it was slow shows when it is served.
             self.gateway.observed(&Ran { time: None, ..*ran });
-            let now = (engine, Instant::now(), self.now_ms);
+            let now = (engine, Instant::now(), self.gateway.expiry_ms(self.now_ms));
             self.gateway.let_wait(session, Waiter::new(entry, &args, db, now), early_end);
         }
         waits

@@ -216,7 +216,20 @@ impl Gateway {
         // Whoever touches a key means to.
         let is_silent = session.no_touch.get() && entry.command.spec.name != "touch";
         let touches = !is_silent && self.reads_count.get();
-        ReadAt { db, now_ms, seed, touches }
+        ReadAt { db, now_ms, expiry_ms: self.expiry_ms(now_ms), seed, touches }
+    }
+
+    /// The time by which a read at `now_ms` hides expired keys; see [`ReadAt::expiry_ms`].
+    #[inline]
+    pub(crate) fn expiry_ms(&self, now_ms: u64) -> u64 {
+        if self.expires_by_local_clock() { now_ms } else { 0 }
+    }
+
+    /// Whether reads hide keys by this node's clock instead of the last applied timestamp. Only a
+    /// replica of a Redis server does, as in Redis: its master decides whether they are removed.
+    #[inline]
+    pub(crate) fn expires_by_local_clock(&self) -> bool {
+        self.upstream.is_on()
     }
 
     /// Somebody begins or ceases to be interested in keys that were touched.

@@ -102,7 +102,7 @@ impl Gateway {
         }
         // While an entry is applied, there is no saying what is there by now.
         let Ok(engine) = self.shard.engine.try_borrow() else { return };
-        let now_ms = self.shard.now_ms().max(engine.last_stamp().now_ms);
+        let now_ms = self.expiry_ms(self.shard.now_ms()).max(engine.last_stamp().now_ms);
         let keyspace = engine.keyspace();
         ran.entry.each_key(&ran.args, |word| {
             let key = ran.args.get(word);

@@ -37,6 +37,8 @@ pub enum Hold {
     Batch,
     /// Whether this node still leads is being asked.
     Lease,
+    /// Its read must see an expiry that the leader has yet to commit.
+    Expiry,
     /// Nobody is known to lead its shard.
     Leader,
     /// `CLIENT PAUSE`.
@@ -183,6 +185,8 @@ pub struct Session {
     pub(crate) leaderless: Cell<Option<Instant>>,
     /// What has been received may be answered: a majority said so after it had arrived.
     pub(crate) permit: Cell<bool>,
+    /// Shard time was committed for this connection, so its next reads need no [`Hold::Expiry`].
+    pub(crate) time_committed: Cell<bool>,
     pub(crate) input: RefCell<Input>,
     /// Its input may hold whole commands.
     pub(crate) has_unrun: Cell<bool>,
@@ -257,6 +261,7 @@ impl Session {
             in_exec: Cell::new(false),
             leaderless: Cell::new(None),
             permit: Cell::new(false),
+            time_committed: Cell::new(false),
             input: RefCell::default(),
             has_unrun: Cell::new(false),
             soft_limit_since: Cell::new(None),

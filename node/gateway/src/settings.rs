@@ -1,7 +1,6 @@
 //! What directives mean to the crates below.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::time::Duration;
 
 use quoris_cluster::{ClusterOptions, LocalAddress};
 use quoris_config::{self as config, AppendFsync, BusEncryption, Config};
@@ -21,8 +20,7 @@ pub fn durability_of(config: &Config) -> Durability {
 
 /// `cluster-node-timeout`: followers stand for election after half to all of it.
 pub fn timing_of(config: &Config) -> Timing {
-    let timeout = config.cluster_node_timeout().max(Duration::from_millis(8));
-    Timing { heartbeat: timeout / 8, election_min: timeout / 2, election_max: timeout }
+    Timing::for_timeout(config.cluster_node_timeout())
 }
 
 /// `snapshot-log-bytes` and `repl-backlog-size`.

@@ -35,6 +35,8 @@ pub enum Pause {
 pub(crate) struct Waits {
     lease: RefCell<Vec<Rc<Session>>>,
     is_renewing: Cell<bool>,
+    expiry: RefCell<Vec<Rc<Session>>>,
+    is_committing_time: Cell<bool>,
     leaderless: RefCell<Vec<Rc<Session>>>,
     is_looking: Cell<bool>,
     paused: RefCell<Vec<Rc<Session>>>,
@@ -64,6 +66,17 @@ impl Waits {
     }
 }
 
+/// See [`Gateway::hold_writes`].
+#[must_use = "writes resume when it is dropped"]
+pub(crate) struct HeldWrites<'a>(&'a Waits);
+
+impl Drop for HeldWrites<'_> {
+    fn drop(&mut self) {
+        self.0.held_writes.set(self.0.held_writes.get() - 1);
+        release(self.0.paused.take(), Hold::Paused);
+    }
+}
+
 fn release(sessions: Vec<Rc<Session>>, from: Hold) {
     for session in sessions {
         if session.hold() == from {
@@ -82,6 +95,12 @@ impl Gateway {
                 self.waits.lease.borrow_mut().push(waiting);
                 if !self.waits.is_renewing.replace(true) {
                     tokio::task::spawn_local(renew_lease(Rc::clone(self)));
+                }
+            }
+            Hold::Expiry => {
+                self.waits.expiry.borrow_mut().push(waiting);
+                if !self.waits.is_committing_time.replace(true) {
+                    tokio::task::spawn_local(commit_time(Rc::clone(self)));
                 }
             }
             Hold::Leader => {
@@ -125,15 +144,10 @@ impl Gateway {
         release(self.waits.paused.take(), Hold::Paused);
     }
 
-    /// Holds back writes until [`Gateway::let_writes_go`] has been called as often.
-    pub(crate) fn hold_writes(&self) {
+    /// Holds back client writes until the returned guard is dropped.
+    pub(crate) fn hold_writes(&self) -> HeldWrites<'_> {
         self.waits.held_writes.set(self.waits.held_writes.get() + 1);
-    }
-
-    /// The end of [`Gateway::hold_writes`].
-    pub(crate) fn let_writes_go(&self) {
-        self.waits.held_writes.set(self.waits.held_writes.get() - 1);
-        release(self.waits.paused.take(), Hold::Paused);
+        HeldWrites(&self.waits)
     }
 
     /// The pause that is in force.
@@ -182,6 +196,29 @@ async fn renew_lease(gateway: Rc<Gateway>) {
                 session.release();
             } else {
                 gateway.hold(&session, Hold::Leader);
+            }
+        }
+    }
+}
+
+/// Commits the shard's time, with one entry for all connections that are waiting by then.
+async fn commit_time(gateway: Rc<Gateway>) {
+    loop {
+        let waiting = gateway.waits.expiry.take();
+        if waiting.is_empty() {
+            gateway.waits.is_committing_time.set(false);
+            return;
+        }
+        let limit = gateway.cluster().timing().leaderless_timeout();
+        let is_committed = timeout(limit, gateway.shard.commit_time()).await == Ok(true);
+        for session in waiting.iter().filter(|session| session.hold() == Hold::Expiry) {
+            if is_committed {
+                // The commit has also confirmed leadership.
+                session.permit.set(true);
+                session.time_committed.set(true);
+                session.release();
+            } else {
+                gateway.hold(session, Hold::Leader);
             }
         }
     }

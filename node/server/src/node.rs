@@ -101,6 +101,7 @@ impl Node {
             offload: world.offload,
             peers,
             registry: Registry::new(),
+            clock: consensus::NodeClock::new(Rc::clone(&world.clock)),
             scope: Scope::new(world.entropy.next_u64()),
             pulse,
         };

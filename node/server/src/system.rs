@@ -24,6 +24,20 @@ impl Clock for SystemClock {
     fn unix_us(&self) -> u64 {
         Self::since_epoch().as_micros() as u64
     }
+
+    #[expect(unsafe_code, reason = "the standard library has no clock that counts suspended time")]
+    fn boot_time(&self) -> std::time::Duration {
+        #[cfg(target_os = "linux")]
+        const CLOCK: libc::clockid_t = libc::CLOCK_BOOTTIME;
+        // On macOS, this one keeps counting while the machine sleeps.
+        #[cfg(not(target_os = "linux"))]
+        const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: `time` is valid for writes, and the call keeps no pointer to it.
+        let status = unsafe { libc::clock_gettime(CLOCK, &raw mut time) };
+        assert_eq!(status, 0, "the kernel has a boot clock");
+        std::time::Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    }
 }
 
 /// The operating system's random numbers.

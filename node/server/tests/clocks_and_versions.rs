@@ -23,6 +23,10 @@ impl Clock for Jumping {
     fn unix_ms(&self) -> u64 {
         SystemClock.unix_ms().saturating_add_signed(self.0.get())
     }
+
+    fn boot_time(&self) -> Duration {
+        SystemClock.boot_time()
+    }
 }
 
 /// Waits until the node has noticed where its clock is.

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::Shard;
 use crate::budget::Chore;
+use crate::migration::Fate;
 use crate::tags::EXPIRY;
 
 /// Keys and fields of hashes removed by one entry, about.
@@ -70,6 +71,32 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             }
             sleep(PAUSE).await;
         }
+    }
+}
+
+/// Removes everything that has expired at `now_ms`, even if active expiry is off. False if an entry
+/// was not committed.
+pub(crate) async fn remove_all(shard: &Shard, now_ms: u64) -> bool {
+    let (mut place, mut has_found) = (ExpiryPlace::default(), false);
+    loop {
+        let expired = shard.step(&SEARCH, |work| {
+            // A paused script borrows the engine.
+            let mut engine = shard.engine.try_borrow_mut().ok()?;
+            Some(engine.find_expired(now_ms, REMOVALS_MAX, &mut place, work))
+        });
+        if let Some(expired) = expired {
+            if !expired.keys.is_empty() {
+                has_found = true;
+                if shard.put(payload("quoris.expire", &expired.keys)).await != Fate::Done {
+                    return false;
+                }
+            }
+            // Only a complete pass that finds nothing proves that nothing is left.
+            if expired.is_last && !std::mem::take(&mut has_found) {
+                return true;
+            }
+        }
+        sleep(PAUSE).await;
     }
 }
 

@@ -72,6 +72,7 @@ pub use self::migration::ShardArrivals;
 pub use self::reclaim::Reclaim;
 pub use self::saves::{Job, Purpose, Record, Saves};
 pub use self::settings::PendingSettings;
+pub use self::time::ResetTimeError;
 use self::time::ShardTime;
 pub use self::verify::Verifying;
 
@@ -222,6 +223,7 @@ impl Shard {
     /// Starts everything that it does on its own account. Its group has started.
     pub fn tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(expiry::run(Rc::clone(self)));
+        tasks.spawn_local(time::run(Rc::clone(self)));
         tasks.spawn_local(eviction::run(Rc::clone(self)));
         tasks.spawn_local(settings::run(Rc::clone(self)));
         tasks.spawn_local(functions::run(Rc::clone(self)));
@@ -313,17 +315,6 @@ impl Shard {
         let unix_ms = self.clock.unix_ms();
         self.anchor.set((now, unix_ms));
         unix_ms
-    }
-
-    /// What the shard's keys expire by at `now`: the time of day, as long as clocks agree.
-    #[inline]
-    pub fn ms_at(&self, now: Instant) -> u64 {
-        self.time.at(now, self.unix_ms(now))
-    }
-
-    /// The shard's time at this moment, which an entry would be stamped with.
-    pub fn now_ms(&self) -> u64 {
-        self.ms_at(Instant::now())
     }
 
     /// The revision that entries are stamped with: whatever changes what a command does on its

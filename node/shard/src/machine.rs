@@ -93,6 +93,9 @@ impl Machine for ShardMachine {
         if effects.replay_error.is_some() {
             shard.replay_error.set(effects.replay_error.take());
         }
+        if let Some(now_ms) = effects.time_reset_ms {
+            shard.time.reset(now_ms);
+        }
         shard.frontend().applied(effects, entry.tag, stamp);
         settings::applied(&shard, entry.tag);
         functions::applied(&shard, entry.tag);
@@ -168,7 +171,7 @@ impl Machine for ShardMachine {
         let mut restored = loaded.0.finish().context("read the snapshot")?;
         let shard = self.shard();
         restored.inherit_script_host(&mut shard.engine.borrow_mut());
-        shard.time.stamped(restored.last_stamp().now_ms);
+        shard.time.reset(restored.last_stamp().now_ms);
         let replaced = shard.engine.replace(restored);
         shard.reclaim.free(vec![replaced.into_garbage()]);
         shard.follow_settings();

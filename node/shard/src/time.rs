@@ -1,14 +1,36 @@
-//! The time of the shard: what its entries are stamped with, and what its keys expire by.
+//! Shard time: the timestamp of log entries, by which keys expire.
 //!
-//! It never goes back, whoever leads. A leader whose clock runs an hour ahead takes the shard's
-//! time along; when the clock is put right, or a node with a better one leads, that must not stand
-//! still for an hour. It goes on at [`NUMERATOR`]/[`DENOMINATOR`] of its pace until the clock has
-//! caught up with it. So a time to live takes up to a tenth too long meanwhile, and a moment that
-//! was named by date comes as much too early as the shard is ahead.
+//! It follows the leader's wall clock, with three exceptions:
+//!
+//! - A leader whose clock disagrees with its quorum's never uses it. It stamps entries with the
+//!   [quorum clock](quoris_consensus::ClockSkew) and transfers leadership.
+//! - Shard time does not decrease. If it is ahead of the clock, because a majority of the clocks was
+//!   wrong, it advances at [`NUMERATOR`]/[`DENOMINATOR`] of real time until the clock has caught up.
+//!   Meanwhile relative TTLs last up to a tenth longer, and absolute deadlines come early.
+//! - An operator can set it back with [`Shard::reset_time`].
+//!
+//! Reads hide only what has expired at the last *applied* timestamp. A leader whose clock has passed a
+//! deadline that matters to a read first calls [`Shard::commit_time`].
 
 use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
 
-use tokio::time::Instant;
+use bytes::Bytes;
+use quoris_consensus::{CLOCK_SKEW_MAX_MS, ClockSkew};
+use quoris_engine::version::TIME_RESET;
+use quoris_resp::encode_command;
+use tokio::time::{Instant, sleep};
+
+use crate::migration::Fate;
+use crate::{Shard, expiry};
+
+/// How often the leader compares its clock with the quorum's while the shard is idle.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How far shard time may be behind that of a shard that imports its slots, in milliseconds. Generous,
+/// because it includes the time that the data spends in transit.
+const IMPORT_LAG_MAX_MS: u64 = 60_000;
 
 /// How much of the time that passes counts while the shard is ahead of the clock.
 const NUMERATOR: u128 = 9;
@@ -21,12 +43,177 @@ pub struct ShardTime {
     stamped_ms: Cell<u64>,
     /// While the shard is ahead: what its time was at a moment.
     anchor: Cell<Option<(Instant, u64)>>,
+    /// The latest [`ClockSkew::correction_ms`]; zero on a follower.
+    correction_ms: Cell<i64>,
+    /// [`Shard::reset_time`] is in progress.
+    is_resetting: Cell<bool>,
+}
+
+/// Why shard time was not reset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResetTimeError {
+    /// A member of the shard may run a release that does not know the command.
+    Unsupported,
+    /// Another reset is in progress.
+    Busy,
+    /// This node is not the leader any more. The reset may still take effect.
+    LeadershipLost,
+}
+
+/// Ends a reset when it is dropped.
+struct Resetting<'a>(&'a ShardTime);
+
+impl Drop for Resetting<'_> {
+    fn drop(&mut self) {
+        self.0.is_resetting.set(false);
+    }
+}
+
+impl Shard {
+    /// Shard time at `now`, for reads. Never used as a timestamp: it may lag behind a clock correction.
+    #[inline]
+    pub fn ms_at(&self, now: Instant) -> u64 {
+        self.time.at(now, self.unix_ms(now).saturating_add_signed(self.time.correction_ms.get()))
+    }
+
+    /// Shard time at this moment, which an entry would be stamped with.
+    pub fn now_ms(&self) -> u64 {
+        let now = Instant::now();
+        let own_ms = self.unix_ms(now);
+        let correction_ms = match self.joined().filter(|group| group.is_leader()) {
+            Some(group) => match group.clock_skew(own_ms) {
+                Some(skew) => skew.correction_ms(),
+                // A new leader can trust neither its clock nor the timestamps that it has applied,
+                // which a later entry may reset.
+                None => return own_ms.min(self.time.stamped_ms.get()),
+            },
+            None => 0,
+        };
+        self.time.correction_ms.set(correction_ms);
+        let clock_ms = own_ms.saturating_add_signed(correction_ms);
+        if self.time.is_resetting.get() { clock_ms } else { self.time.at(now, clock_ms) }
+    }
+
+    /// How this node's clock compares with those of the other voters; `None` unless it leads.
+    pub fn clock_skew(&self) -> Option<ClockSkew> {
+        self.joined()?.clock_skew(self.unix_ms(Instant::now()))
+    }
+
+    /// By how many milliseconds shard time is ahead of this node's clock (on a leader: of the
+    /// corrected clock).
+    pub fn time_ahead_ms(&self) -> u64 {
+        let now = Instant::now();
+        let correction_ms = self.clock_skew().map_or(0, |skew| skew.correction_ms());
+        let clock_ms = self.unix_ms(now).saturating_add_signed(correction_ms);
+        self.time.at(now, clock_ms) - clock_ms
+    }
+
+    /// Commits the current shard time with an empty entry and waits until that is applied. On `true`,
+    /// this node was the leader after the call began, and everything due by then has expired for good.
+    pub async fn commit_time(&self) -> bool {
+        self.put(Bytes::new()).await == Fate::Done
+    }
+
+    /// Sets shard time back to the leader's clock and returns by how many milliseconds. Keys that have
+    /// expired are removed first; the others keep their absolute deadlines. The caller holds back
+    /// client writes meanwhile.
+    ///
+    /// # Errors
+    /// See [`ResetTimeError`].
+    pub async fn reset_time(&self) -> Result<u64, ResetTimeError> {
+        if self.engine_version() < TIME_RESET {
+            return Err(ResetTimeError::Unsupported);
+        }
+        self.frontend().close_batch();
+        if self.time.is_resetting.replace(true) {
+            return Err(ResetTimeError::Busy);
+        }
+        // From here on entries carry the clock's time, so applied time stands still if it is ahead.
+        let _resetting = Resetting(&self.time);
+        let term = self.group().term();
+        let check = |is_done: bool| {
+            let leads = is_done && self.leads() && self.group().term() == term;
+            if leads { Ok(()) } else { Err(ResetTimeError::LeadershipLost) }
+        };
+        check(self.commit_time().await)?;
+        let applied_ms = self.engine.borrow().last_stamp().now_ms;
+        if applied_ms <= self.now_ms() {
+            return Ok(0);
+        }
+        check(expiry::remove_all(self, applied_ms).await)?;
+        let (now_ms, mut payload) = (self.now_ms(), Vec::new());
+        let words = ["quoris.resettime", &now_ms.to_string()];
+        encode_command(&mut payload, words.into_iter().map(str::as_bytes));
+        if self.put(payload.into()).await != Fate::Done {
+            return Err(ResetTimeError::LeadershipLost);
+        }
+        let back_ms = applied_ms.saturating_sub(now_ms);
+        tracing::warn!(back_ms, "shard time was reset");
+        Ok(back_ms)
+    }
+
+    /// Prepares for keys from a shard whose time is `source_ms`: later entries are stamped no earlier,
+    /// so that a key that has expired there stays expired here.
+    ///
+    /// # Errors
+    /// A message for the operator if the two times are too far apart. Accepting the keys would expire
+    /// those of one shard early.
+    pub(crate) fn adopt_time(&self, source_ms: u64) -> Result<(), String> {
+        let own_ms = self.now_ms();
+        let is_near = source_ms <= own_ms + CLOCK_SKEW_MAX_MS
+            && own_ms <= source_ms + IMPORT_LAG_MAX_MS
+            && !self.time.is_resetting.get();
+        if !is_near {
+            return Err(format!(
+                "the times of the two shards differ by {} ms: correct the clocks, then run CLUSTER \
+                 RESETTIME on the shard that is ahead",
+                source_ms.abs_diff(own_ms)
+            ));
+        }
+        self.time.stamped(source_ms);
+        Ok(())
+    }
+}
+
+/// Logs clock problems and transfers leadership away from a wrong clock, until it is dropped.
+pub(crate) async fn run(shard: Rc<Shard>) {
+    let (group, cluster) = (shard.group(), shard.cluster());
+    let (mut was_skewed, mut was_ahead) = (false, false);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let Some(skew) = shard.clock_skew() else {
+            shard.time.correction_ms.set(0);
+            continue;
+        };
+        let (correction_ms, ahead_ms) = (skew.correction_ms(), shard.time_ahead_ms());
+        shard.time.correction_ms.set(correction_ms);
+        let (is_skewed, is_ahead) = (correction_ms != 0, ahead_ms > CLOCK_SKEW_MAX_MS);
+        if is_skewed && !was_skewed {
+            tracing::warn!(correction_ms, "this node's clock disagrees with its quorum's");
+        }
+        if is_ahead && !was_ahead {
+            tracing::warn!(ahead_ms, "shard time is ahead of the clock; see CLUSTER RESETTIME");
+        }
+        (was_skewed, was_ahead) = (is_skewed, is_ahead);
+        let may_lead = |node| !skew.is_outlier(node) && cluster.may_lead(node);
+        if skew.is_outlier(cluster.formation().me().raft_id())
+            && let Err(error) = group.hand_over(may_lead).await
+        {
+            tracing::debug!(%error, "failed to transfer leadership away from a skewed clock");
+        }
+    }
 }
 
 impl ShardTime {
     /// An entry bears this time.
     pub fn stamped(&self, ms: u64) {
         self.stamped_ms.set(self.stamped_ms.get().max(ms));
+    }
+
+    /// The applied state has this time, which may be earlier than that of previous entries.
+    pub fn reset(&self, ms: u64) {
+        self.stamped_ms.set(ms);
+        self.anchor.set(None);
     }
 
     /// The shard's time at `now`, when this node's clock shows `clock_ms`.
@@ -57,8 +244,6 @@ impl ShardTime {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const HOUR_MS: u64 = 3_600_000;

@@ -12,22 +12,12 @@ pub mod journal;
 use std::rc::Rc;
 use std::sync::Arc;
 
+pub use quoris_consensus::Clock;
 use quoris_consensus::{Offload, Syncers, Transport};
 use quoris_storage::{DataDir, Disk, Meta};
 use tokio::sync::watch;
 
 use self::journal::Journal;
-
-/// Tells the time of day.
-pub trait Clock {
-    /// Milliseconds since the Unix epoch. May step in either direction.
-    fn unix_ms(&self) -> u64;
-
-    /// Microseconds since the Unix epoch, for `TIME`.
-    fn unix_us(&self) -> u64 {
-        self.unix_ms() * 1000
-    }
-}
 
 /// Draws random numbers.
 pub trait Entropy {

@@ -1,7 +1,10 @@
-//! Clocks of the day that are wrong. Nothing but times to live may depend on them.
+//! Wrong wall clocks, drifting boot clocks and unequal timeouts. Only the moment at which a key expires
+//! may depend on them.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
+use super::links::between;
 use super::{Fault, one_of};
 use crate::random::Random;
 use crate::stage::Stage;
@@ -11,6 +14,66 @@ use crate::theme::Shape;
 const APART_MS: u64 = 3_000;
 /// How far one jumps at most.
 const JUMP_MS: u64 = 60_000;
+/// By how many thousandths a boot clock drifts at most: just within what the lease allows for.
+const DRIFT_MAX: u64 = 95;
+/// The values of `cluster-node-timeout` that nodes are restarted with.
+const TIMEOUTS_MS: [u64; 3] = [200, 400, 1600];
+
+/// Each node is restarted with this timeout, if it has one here.
+#[derive(Debug)]
+struct Retime(Vec<Option<u64>>);
+
+/// The leader is partitioned from its peers while clients still reach it, so that it relies on its
+/// lease. Its clock drifts, and its followers may restart with another timeout.
+#[derive(Debug)]
+struct IsolateLeader {
+    drift: i32,
+    followers_timeout_ms: Option<u64>,
+    leaders: RefCell<Vec<usize>>,
+}
+
+pub fn retime(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
+    Rc::new(Retime((0..shape.nodes()).map(|_| maybe_timeout(random)).collect()))
+}
+
+pub fn isolate_leader(random: &mut Random, _: Shape) -> Rc<dyn Fault> {
+    let drift = either_way(random, DRIFT_MAX) as i32;
+    let followers_timeout_ms = maybe_timeout(random);
+    Rc::new(IsolateLeader { drift, followers_timeout_ms, leaders: RefCell::default() })
+}
+
+fn maybe_timeout(random: &mut Random) -> Option<u64> {
+    random.percent(60).then(|| TIMEOUTS_MS[one_of(random, TIMEOUTS_MS.len())])
+}
+
+impl Fault for Retime {
+    fn strike(&self, stage: &mut Stage) {
+        for (node, timeout_ms) in self.0.iter().enumerate() {
+            if let Some(timeout_ms) = timeout_ms {
+                stage.nodes.set_timeout(&mut stage.sim, node, *timeout_ms);
+            }
+        }
+    }
+}
+
+impl Fault for IsolateLeader {
+    fn strike(&self, stage: &mut Stage) {
+        let leaders = stage.nodes.leaders();
+        between(stage, &leaders, |sim, one, other| sim.partition(one, other));
+        for node in 0..stage.nodes.names().len() {
+            if leaders.contains(&node) {
+                stage.nodes.set_drift(node, stage.sim.elapsed(), self.drift);
+            } else if let Some(timeout_ms) = self.followers_timeout_ms {
+                stage.nodes.set_timeout(&mut stage.sim, node, timeout_ms);
+            }
+        }
+        self.leaders.replace(leaders);
+    }
+
+    fn end(&self, stage: &mut Stage) {
+        between(stage, &self.leaders.take(), |sim, one, other| sim.repair(one, other));
+    }
+}
 
 /// The clock of a node jumps, and is put right after a while.
 #[derive(Debug)]

@@ -51,7 +51,7 @@ impl Fault for Hold {
 }
 
 /// Does something to every link between `side` and the other nodes.
-fn between(stage: &mut Stage, side: &[usize], act: impl Fn(&Sim<'static>, &str, &str)) {
+pub(super) fn between(stage: &mut Stage, side: &[usize], act: impl Fn(&Sim<'static>, &str, &str)) {
     let names = stage.nodes.names();
     for one in side {
         for other in (0..names.len()).filter(|other| !side.contains(other)) {

@@ -102,7 +102,7 @@ mod tests {
             (Theme::Storage, &["Write", "Sync", "Name", "Full", "Slow", "Changed", "NoSpace"]),
             (Theme::Moves, &["Start", "Cancel", "Pause", "CrashLeader", "HandOver"]),
             (Theme::Members, &["Add", "Remove", "CrashLeader"]),
-            (Theme::Clocks, &["Jump", "Apart"]),
+            (Theme::Clocks, &["Jump", "Apart", "Retime", "IsolateLeader"]),
             (Theme::Upgrades, &["Upgrade", "Start", "CrashLeader"]),
         ];
         for (theme, kinds) in wanted {

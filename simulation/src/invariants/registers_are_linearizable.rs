@@ -1,6 +1,9 @@
 //! Reads and writes of a register look as if each happened at one moment between its call and its
 //! return (promises 1 and 3 of the design).
 //!
+//! A value with a time to live may disappear at any moment, since clocks can be wrong, but once an
+//! operation has found it gone it stays gone.
+//!
 //! Linearizability is local: a history is linearizable if that of each key is, so keys are checked
 //! one by one. The search is that of Wing and Gong, with Lowe's memory of visited states.
 //!
@@ -40,17 +43,43 @@ struct Step {
 
 #[derive(Clone, Copy, Debug)]
 enum Effect {
-    Write(u64),
+    Write(Register),
     Read(Option<u64>),
+    /// Sets a time to live on the value that it found.
+    Expire,
+}
+
+/// The model's state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Register {
+    value: Option<u64>,
+    may_expire: bool,
+}
+
+impl Effect {
+    /// The state after this effect; `None` if it is impossible in `state`.
+    fn apply(self, state: Register) -> Option<Register> {
+        match self {
+            Effect::Write(written) => Some(written),
+            Effect::Read(seen) if seen == state.value => Some(state),
+            Effect::Read(None) if state.may_expire => Some(Register::default()),
+            Effect::Read(_) => None,
+            Effect::Expire => state.value.map(|_| Register { may_expire: true, ..state }),
+        }
+    }
 }
 
 impl Step {
     /// `None` for what cannot matter: a refused operation, an unanswered read.
     fn of(operation: &Operation) -> Option<Step> {
-        let (effect, certain) = match (&operation.ask, &operation.told) {
-            (Ask::Write(value), Told::Ok) => (Effect::Write(*value), true),
-            (Ask::Write(value), Told::Unknown) => (Effect::Write(*value), false),
-            (Ask::Read, Told::Value(value)) => (Effect::Read(*value), true),
+        let write = |value, may_expire| Effect::Write(Register { value: Some(value), may_expire });
+        let certain = operation.told != Told::Unknown;
+        let effect = match (&operation.ask, &operation.told) {
+            (Ask::Write(value), Told::Ok | Told::Unknown) => write(*value, false),
+            (Ask::WriteExpiring(value), Told::Ok | Told::Unknown) => write(*value, true),
+            (Ask::Expire, Told::Found(true) | Told::Unknown) => Effect::Expire,
+            (Ask::Expire, Told::Found(false)) => Effect::Read(None),
+            (Ask::Read, Told::Value(value)) => Effect::Read(*value),
             _ => return None,
         };
         Some(Step { called: operation.called, returned: operation.returned, effect, certain })
@@ -60,14 +89,14 @@ impl Step {
 /// Which steps have been placed, one bit each.
 type Placed = Vec<u64>;
 /// States that lead nowhere.
-type Visited = BTreeSet<(Placed, Option<u64>)>;
+type Visited = BTreeSet<(Placed, Register)>;
 
 fn is_linearizable(steps: &[Step]) -> bool {
     let mut placed: Placed = vec![0; steps.len().div_ceil(64)];
-    search(steps, &mut placed, None, &mut Visited::default())
+    search(steps, &mut placed, Register::default(), &mut Visited::default())
 }
 
-fn search(steps: &[Step], placed: &mut Placed, value: Option<u64>, visited: &mut Visited) -> bool {
+fn search(steps: &[Step], placed: &mut Placed, value: Register, visited: &mut Visited) -> bool {
     let open = |at: &usize| placed[at / 64] & (1 << (at % 64)) == 0;
     let left: Vec<usize> = (0..steps.len()).filter(open).collect();
     if left.iter().all(|at| !steps[*at].certain) {
@@ -79,11 +108,7 @@ fn search(steps: &[Step], placed: &mut Placed, value: Option<u64>, visited: &mut
     // Only what was called before the first return may come next.
     let first_return = left.iter().map(|at| steps[*at].returned).min().unwrap_or(u64::MAX);
     for at in left.into_iter().filter(|at| steps[*at].called < first_return) {
-        let next = match steps[at].effect {
-            Effect::Write(written) => Some(written),
-            Effect::Read(seen) if seen == value => value,
-            Effect::Read(_) => continue,
-        };
+        let Some(next) = steps[at].effect.apply(value) else { continue };
         placed[at / 64] |= 1 << (at % 64);
         let found = search(steps, placed, next, visited);
         placed[at / 64] &= !(1 << (at % 64));
@@ -148,6 +173,21 @@ mod tests {
             [write(1, 2, 1), unknown, read(4, 5, Some(2)), write(6, 7, 3), read(8, 9, Some(2))];
         assert!(check(&never).is_ok() && check(&late).is_ok());
         assert!(check(&undone).is_err());
+    }
+
+    #[test]
+    fn an_expired_value_must_not_come_back() {
+        let history = |is_extended, last| {
+            let extend = step(3, 6, Ask::Expire, Told::Found(is_extended));
+            [
+                step(1, 2, Ask::WriteExpiring(1), Told::Ok),
+                extend,
+                read(4, 5, None),
+                read(7, 8, last),
+            ]
+        };
+        assert!(check(&history(false, None)).is_ok() && check(&history(true, None)).is_ok());
+        assert!(check(&history(true, Some(1))).is_err());
     }
 
     #[test]

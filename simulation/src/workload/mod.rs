@@ -3,6 +3,7 @@
 
 pub mod append;
 pub mod bank;
+pub mod expiry;
 pub mod group;
 pub mod lock;
 pub mod queue;
@@ -43,10 +44,12 @@ pub enum Workload {
     Groups,
     /// Appends to two lists, counted, in one script.
     Scripts,
+    /// Registers that expire.
+    Expiry,
 }
 
 impl Workload {
-    /// All of them.
+    /// Those that a seed chooses from. [`Workload::Expiry`] is part of every run about clocks instead.
     pub const ALL: [Workload; 9] = [
         Workload::Registers,
         Workload::Appends,
@@ -85,6 +88,7 @@ impl Workload {
             Workload::Relays => relay::run(&mut context).await,
             Workload::Groups => group::run(&mut context).await,
             Workload::Scripts => script::run(&mut context).await,
+            Workload::Expiry => expiry::run(&mut context).await,
         }
         context.running.set(context.running.get() - 1);
     }
@@ -92,7 +96,7 @@ impl Workload {
     /// Looks at what there is, once everything has healed.
     pub async fn finish(self, mut context: Context) {
         match self {
-            Workload::Registers | Workload::Locks => {}
+            Workload::Registers | Workload::Locks | Workload::Expiry => {}
             Workload::Appends => append::finish(&mut context).await,
             Workload::Transactions => transaction::finish(&mut context).await,
             Workload::Bank => bank::finish(&mut context).await,

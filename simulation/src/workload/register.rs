@@ -30,7 +30,7 @@ pub async fn run(context: &mut Context) {
     }
 }
 
-fn value(reply: &Reply) -> Told {
+pub(super) fn value(reply: &Reply) -> Told {
     match reply {
         Reply::Null => Told::Value(None),
         reply => Told::Value(Some(number(reply).expect("only numbers are written"))),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Finding;
+use super::{Finding, Severity};
 use crate::{
     survey::{Report, Survey, number},
     table::{bytes, counted, grouped},
@@ -11,6 +11,9 @@ use crate::{
 
 /// Expiry follows the leader's clock; so far apart, a failover would be noticed by it.
 const CLOCK_OFF_US: i64 = 1_000_000;
+
+/// A clock or a shard's time that is off by more than this degrades the cluster.
+const CLOCK_DEGRADED_US: i64 = 60_000_000;
 
 /// Some thousand entries are a second's work. More is a follower that cannot keep up.
 const LAG_ENTRIES: u64 = 10_000;
@@ -29,6 +32,7 @@ pub fn judge(survey: &Survey) -> Vec<Finding> {
         findings.extend(judge_memory(member, report));
         findings.extend(judge_lag(member, survey));
         findings.extend(judge_drain(member, report));
+        findings.extend(judge_shard_time(member, report));
     }
     findings.extend(judge_space(survey));
     findings.extend(judge_clocks(survey));
@@ -122,6 +126,27 @@ fn judge_drain(member: &Member, report: &Report) -> Option<Finding> {
     })
 }
 
+fn clock_severity(off_us: i64) -> Severity {
+    if off_us.abs() > CLOCK_DEGRADED_US { Severity::Degraded } else { Severity::Advice }
+}
+
+fn judge_shard_time(member: &Member, report: &Report) -> Option<Finding> {
+    // Only a leader reports skew. On a follower, a slow clock would look like shard time being ahead.
+    number::<i64>(&report.general, "quoris_clock_skew_ms")?;
+    let ahead_us = number::<i64>(&report.general, "quoris_time_ahead_ms")?.saturating_mul(1000);
+    (ahead_us > CLOCK_OFF_US).then(|| {
+        let (address, seconds) = (&member.address, ahead_us as f64 / 1e6);
+        Finding::new(
+            clock_severity(ahead_us),
+            format!("the time of the shard led by {address} is {seconds:.1} s ahead of its clock"),
+            format!(
+                "Keys with an absolute deadline expire that much too early. Correct the clocks, \
+                 then send CLUSTER RESETTIME to {address}."
+            ),
+        )
+    })
+}
+
 fn judge_clocks(survey: &Survey) -> Vec<Finding> {
     let Some(moment) = survey.reports().map(|report| report.asked).min() else { return Vec::new() };
     let mut times: Vec<i64> =
@@ -132,7 +157,8 @@ fn judge_clocks(survey: &Survey) -> Vec<Finding> {
         let off = survey.report(&member.id)?.time_at(moment)? - median;
         (off.abs() > CLOCK_OFF_US).then(|| {
             let direction = if off > 0 { "ahead of" } else { "behind" };
-            Finding::advice(
+            Finding::new(
+                clock_severity(off),
                 format!(
                     "the clock of {} is {:.1} s {direction} those of the others",
                     member.address,

@@ -7,6 +7,7 @@
 
 mod backup;
 mod bus;
+mod clocks;
 mod crashes;
 mod failover;
 mod followers;

@@ -41,8 +41,9 @@ const DIRECTIVES: &[Directive] = &[
         "cluster-node-timeout",
         (100, 60_000),
         400,
-        "Milliseconds of silence after which a leader is replaced: followers stand for election after half to all of it.",
-    ),
+        "Milliseconds of silence after which a leader is replaced: followers stand for election after half to all of it. Nodes may have different values.",
+    )
+    .at_start(),
     flag(
         "cluster-balance-leaders",
         true,

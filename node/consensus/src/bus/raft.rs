@@ -51,7 +51,7 @@ impl Raft for RaftService {
         let mut first = first.ok_or_else(|| Status::invalid_argument("nothing was sent"))?;
         let member = self.groups.find(first.route.take())?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
-        let Member { raft, scope, left, .. } = member.clone();
+        let Member { raft, scope, left, lease, clock, .. } = member.clone();
         let requests = pieces::whole(messages).map(move |request| {
             member.heard.note();
             let request = decode_append(request?)?;
@@ -63,7 +63,8 @@ impl Raft for RaftService {
         let replies = async_stream::try_stream! {
             let results = scope.run(async { raft.stream_append(requests) }).await;
             for await result in results {
-                yield encode_append(&result.map_err(|fatal| stopped(&fatal))?);
+                let result = result.map_err(|fatal| stopped(&fatal))?;
+                yield encode_append(&result, lease, clock.unix_ms());
             }
         };
         let replies =
@@ -268,14 +269,19 @@ fn until_bad<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<Op
     })
 }
 
-fn encode_append(result: &StreamAppendResult<TypeConfig>) -> wire::AppendReply {
+fn encode_append(
+    result: &StreamAppendResult<TypeConfig>,
+    lease: Duration,
+    unix_ms: u64,
+) -> wire::AppendReply {
     use wire::append_reply::{Matched, Result as Answer};
     let answer = match result {
         Ok(last) => Answer::Matched(Matched { last: last.map(codec::log_id_to_wire) }),
         Err(StreamAppendError::Conflict(at)) => Answer::Conflict(codec::log_id_to_wire(*at)),
         Err(StreamAppendError::HigherVote(vote)) => Answer::HigherVote(codec::vote_to_wire(vote)),
     };
-    wire::AppendReply { result: Some(answer) }
+    let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
+    wire::AppendReply { result: Some(answer), lease_ms, unix_ms }
 }
 
 pub(super) async fn turned_true(mut flag: watch::Receiver<bool>) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use quoris_proto::raft::Route;
 use tokio::sync::watch;
@@ -10,6 +11,7 @@ use tonic::Status;
 
 use super::Heard;
 use super::incoming::Incoming;
+use crate::clock::NodeClock;
 use crate::fault::Fault;
 use crate::quarantine::Quarantine;
 use crate::runtime::Scope;
@@ -33,6 +35,9 @@ pub(crate) struct Member {
     pub(crate) me: RaftId,
     pub(crate) raft: Raft,
     pub(crate) quarantine: Quarantine,
+    /// The lease that this node grants with each acknowledgement.
+    pub(crate) lease: Duration,
+    pub(crate) clock: NodeClock,
     pub(crate) scope: Scope,
     /// A snapshot that is being received.
     pub(crate) incoming: Incoming,

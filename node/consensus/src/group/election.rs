@@ -1,9 +1,13 @@
 //! When this node may campaign.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use tokio::sync::watch;
+
+use super::status::{Role, Standing};
+use crate::log::Ballot;
 use crate::quarantine::Quarantine;
-use crate::timing::Timing;
 use crate::types::{Raft, RaftId, Vote};
 
 /// Whether a node that finds `vote` on its disk may have promised somebody
@@ -20,11 +24,30 @@ pub(super) fn may_have_promised(
     !(alone && vote.leader_id.voted_for == me)
 }
 
-/// Lifts the quarantine when every promise must have run out, and lets the
-/// node campaign from then on.
-pub(super) async fn sit_out(raft: Raft, quarantine: Quarantine, timing: Timing) {
-    tokio::time::sleep(timing.election_max).await;
+/// Lifts the quarantine once `promised`, the longest lease that this node may have granted before it
+/// restarted, has expired.
+pub(super) async fn sit_out(raft: Raft, quarantine: Quarantine, promised: Duration) {
+    tokio::time::sleep(promised).await;
     release(&raft, &quarantine);
+}
+
+/// After a restart with a shorter timeout: once the leases granted under the previous one have expired,
+/// records the new one, so that the next restart does not wait for them again.
+pub(super) async fn shorten_promise(
+    ballot: Ballot,
+    promised: Duration,
+    timeout: Duration,
+    mut standing: watch::Receiver<Standing>,
+) {
+    tracing::info!(
+        ?promised,
+        "the election timeout was shortened: earlier leases are still honoured"
+    );
+    let stopped = standing.wait_for(|now| now.role == Role::Stopped);
+    if tokio::time::timeout(promised, stopped).await.is_err() {
+        // A failure stops the group, which reports it.
+        let _ = ballot.save_promise(timeout).await;
+    }
 }
 
 /// Lets the node campaign and vote.

@@ -6,6 +6,7 @@ mod copy;
 mod election;
 mod found;
 mod handover;
+mod heartbeats;
 mod members;
 mod options;
 mod proposer;
@@ -34,6 +35,7 @@ pub use self::options::{GroupOptions, LogKind};
 pub use self::status::{GroupStatus, Role, Standing};
 use crate::archiving::{ArchiveBoard, Archiving};
 use crate::bus::{Heard, Registration};
+use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
 use crate::lease::Lease;
 use crate::quarantine::Quarantine;
 use crate::runtime::Scope;
@@ -89,6 +91,8 @@ struct Inner {
     syncers: Syncers,
     offload: Offload,
     lease: Lease,
+    clock: NodeClock,
+    follower_clocks: FollowerClocks,
     scope: Scope,
     beats: beats::Beats,
     quarantine: Quarantine,
@@ -176,11 +180,35 @@ impl GroupHandle {
         self.0.standing.borrow().term
     }
 
-    /// Whether requests that had arrived by `now` may be answered from the
-    /// applied state. `now` must have been read *after* the requests were, or a
-    /// pause of the process between the two could let a stale answer out.
+    /// Whether the lease is valid, so that requests that arrived before this call may be answered from
+    /// the applied state. `now` is a recent reading of the monotonic clock.
     pub fn can_read(&self, now: Instant) -> bool {
-        self.0.lease.holds_by(&self.0.raft, &self.0.timing, now)
+        self.0.lease.is_valid(&self.0.raft, &self.0.clock, now)
+    }
+
+    /// Compares this node's wall clock, which shows `own_ms`, with those of the other voters. `None`
+    /// unless this node leads, has applied an entry of its own term and has heard from a quorum.
+    pub fn clock_skew(&self, own_ms: u64) -> Option<ClockSkew> {
+        let Inner { raft, lease, me, clock, follower_clocks, .. } = &*self.0;
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        if !lease.is_ready(&metrics) {
+            return None;
+        }
+        // During a membership change, only the old voters are certain to have answered.
+        let voters = metrics.membership_config.membership().get_joint_config().first()?;
+        if voters.iter().eq([me]) {
+            return Some(ClockSkew::default());
+        }
+        follower_clocks.compare(*me, voters, own_ms, clock.boot_time())
+    }
+
+    /// Changes for how long the node thread may be busy before this node stops sending heartbeats. It
+    /// applies to all groups of the node.
+    pub fn set_stall_timeout(&self, timeout: std::time::Duration) {
+        if let Some(pulse) = &self.0.beats.pulse {
+            pulse.set_stall_max(timeout);
+        }
     }
 
     /// Asks the group whether this node still leads. After `Ok`, requests that
@@ -189,7 +217,7 @@ impl GroupHandle {
     /// # Errors
     /// [`NotLeader`] if it does not, or a majority does not say so in time.
     pub async fn renew_lease(&self) -> Result<(), NotLeader> {
-        if self.0.lease.is_possible() && self.linearize(ReadPolicy::LeaseRead).await.is_ok() {
+        if self.can_read(Instant::now()) && self.linearize(ReadPolicy::LeaseRead).await.is_ok() {
             return Ok(());
         }
         self.linearize(ReadPolicy::ReadIndex).await

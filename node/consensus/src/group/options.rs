@@ -19,17 +19,18 @@ use super::proposer::Proposer;
 use super::rebuild::Fetching;
 use super::status::{self, Standing};
 use super::vigil::Vigil;
-use super::{GroupError, GroupHandle, Inner, election};
+use super::{GroupError, GroupHandle, Inner, election, heartbeats};
 use crate::archiving::ArchiveOptions;
 use crate::audience::Audience;
 use crate::bus::{Heard, Incoming, Member};
+use crate::clock::FollowerClocks;
 use crate::fault::Fault;
 use crate::growth::{Growth, Sizes};
 use crate::image::ImageStore;
 use crate::lease::Lease;
 use crate::log::{Ballot, MetaStore, Records, SegmentStore};
 use crate::machine::Machine;
-use crate::network::NetworkFactory;
+use crate::network::{AckRecorder, NetworkFactory};
 use crate::outcome::{CommittedTags, Outcomes};
 use crate::quarantine::Quarantine;
 use crate::state_machine::{Setup, StateMachine, snapshot_backoff};
@@ -143,6 +144,7 @@ impl GroupHandle {
     /// [`GroupError::Gap`] if it does not hold the whole state;
     /// [`GroupError::Refused`] if the machine is not empty or the node takes
     /// part in the group already.
+    #[expect(clippy::too_many_lines, reason = "it only connects the parts of a group")]
     pub async fn start<M: Machine>(
         options: GroupOptions,
         machine: Rc<RefCell<M>>,
@@ -154,8 +156,11 @@ impl GroupHandle {
         }
         let parts = open(&options, world).await?;
         let vote = parts.ballot.read().map_err(storage("read the vote"))?;
+        let timeout = options.timing.election_max;
+        let longest_lease = parts.ballot.extend_promise(timeout).await;
+        let longest_lease = longest_lease.map_err(storage("record the lease duration"))?;
         let tags = CommittedTags::default();
-        let Parts { lease, fault, store, images, audience, .. } = parts;
+        let Parts { lease, fault, store, images, audience, ballot } = parts;
         let (tell, due) = mpsc::channel(DUE_MAX);
         let sizes = watch::Sender::new(options.sizes);
         let growth = Growth::new(options.raft_id, sizes.subscribe(), tell);
@@ -171,7 +176,14 @@ impl GroupHandle {
         sm.recover(store.purged(), |index| store.bytes_after(index)).await?;
         let saving = sm.saving();
         let stragglers = Stragglers::default();
-        let started = run(&options, world, (&lease, &stragglers), &store, sm);
+        let follower_clocks = FollowerClocks::default();
+        let acks = AckRecorder {
+            lease: lease.clone(),
+            timing: options.timing,
+            clock: world.clock.clone(),
+            follower_clocks: follower_clocks.clone(),
+        };
+        let started = run(&options, world, (acks, &stragglers), &store, sm);
         let (raft, voters) = world.scope.run(started).await?;
 
         let promised = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
@@ -187,6 +199,8 @@ impl GroupHandle {
             me: options.raft_id,
             raft: raft.clone(),
             quarantine: quarantine.clone(),
+            lease: timeout,
+            clock: world.clock.clone(),
             scope: world.scope.clone(),
             incoming: fetching.incoming.clone(),
             heard: heard.clone(),
@@ -201,7 +215,7 @@ impl GroupHandle {
             pulse.enter(&options.group, raft.clone(), quarantine.clone());
         }
         if promised {
-            let sit_out = election::sit_out(raft.clone(), quarantine.clone(), options.timing);
+            let sit_out = election::sit_out(raft.clone(), quarantine.clone(), longest_lease);
             tokio::spawn(world.scope.run(sit_out));
         } else {
             election::release(&raft, &quarantine);
@@ -221,8 +235,18 @@ impl GroupHandle {
         tokio::spawn(world.scope.run(follow));
         let vigil = Vigil::new(&options, world, &raft, (&heard, &quarantine));
         tokio::spawn(world.scope.run(vigil.keep(watched.clone())));
+        let extra = heartbeats::run(raft.clone(), lease.clone(), options.timing, watched.clone());
+        tokio::spawn(world.scope.run(extra));
+        if longest_lease > timeout {
+            tokio::spawn(election::shorten_promise(
+                ballot,
+                longest_lease,
+                timeout,
+                watched.clone(),
+            ));
+        }
         let (proposals, received) = mpsc::unbounded_channel();
-        let proposer = Proposer::new(&options, (&raft, &lease), tags, outcomes);
+        let proposer = Proposer::new(&options, &raft, tags, outcomes);
         tokio::spawn(world.scope.run(proposer.run(received)));
         Ok(Self(Arc::new(Inner {
             copies: options.log.copies(world),
@@ -234,6 +258,8 @@ impl GroupHandle {
             syncers: world.syncers.clone(),
             offload: world.offload,
             lease,
+            clock: world.clock.clone(),
+            follower_clocks,
             scope: world.scope.clone(),
             beats,
             quarantine,
@@ -289,7 +315,7 @@ const DUE_MAX: usize = 8;
 async fn run(
     options: &GroupOptions,
     world: &World,
-    (lease, stragglers): (&Lease, &Stragglers),
+    (acks, stragglers): (AckRecorder, &Stragglers),
     store: &Store,
     sm: StateMachine,
 ) -> Result<(Raft, BTreeSet<RaftId>), GroupError> {
@@ -298,7 +324,8 @@ async fn run(
         group: options.group.clone(),
         me: options.raft_id,
         peers: world.peers.clone(),
-        lease: lease.clone(),
+        lease: acks.lease.clone(),
+        acks,
         offload: world.offload,
         stragglers: stragglers.clone(),
         way: store.way(),
@@ -343,8 +370,11 @@ fn config(options: &GroupOptions) -> Result<Config, GroupError> {
         heartbeat_interval: millis(options.timing.heartbeat),
         election_timeout_min: millis(options.timing.election_min),
         election_timeout_max: millis(options.timing.election_max),
-        // Entries that have just been acknowledged make a heartbeat superfluous.
-        heartbeat_min_interval: Some(millis(options.timing.heartbeat) / 2),
+        // Entries that have just been acknowledged make a heartbeat superfluous. The cap lets the
+        // extra heartbeats for followers with shorter timeouts through.
+        heartbeat_min_interval: Some(
+            millis(options.timing.heartbeat.min(Timing::default().heartbeat)) / 2,
+        ),
         max_payload_entries: 64,
         snapshot_policy: SnapshotPolicy::Never,
         // How much stays is counted in bytes: see `growth`.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use openraft::LinearizerOption;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::ClientWriteResult;
+use openraft::{Instant as _, LinearizerOption};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::GroupOptions;
-use crate::lease::Lease;
 use crate::outcome::{CommittedTags, Outcome, Outcomes, Ticket};
 use crate::timing::Timing;
 use crate::types::{Batch, CommittedLeaderId, Proposal, Raft, RaftId, TypeConfig};
@@ -35,7 +35,6 @@ pub(super) struct Ordered {
 pub(super) struct Proposer {
     me: RaftId,
     timing: Timing,
-    lease: Lease,
     raft: Raft,
     tags: CommittedTags,
     sink: Outcomes,
@@ -44,12 +43,11 @@ pub(super) struct Proposer {
 impl Proposer {
     pub(super) fn new(
         options: &GroupOptions,
-        (raft, lease): (&Raft, &Lease),
+        raft: &Raft,
         tags: CommittedTags,
         sink: Outcomes,
     ) -> Proposer {
-        let (raft, lease) = (raft.clone(), lease.clone());
-        Proposer { me: options.raft_id, timing: options.timing, lease, raft, tags, sink }
+        Proposer { me: options.raft_id, timing: options.timing, raft: raft.clone(), tags, sink }
     }
 
     /// Runs until every handle of the group is gone.
@@ -64,7 +62,7 @@ impl Proposer {
             };
             let Proposal { tag, stamp, payload } = proposal;
             let is_large = payload.len().max(taken_in) >= LARGE_BYTES;
-            if is_large || !self.lease.holds_by(&self.raft, &self.timing, Instant::now()) {
+            if is_large || !self.has_recent_quorum() {
                 let intake = Duration::from_secs_f64(taken_in as f64 / INTAKE_PER_SECOND);
                 self.ask_for_a_lease(at + self.timing.election_max * SILENCE_MAX + intake).await;
             }
@@ -75,6 +73,16 @@ impl Proposer {
             // A group that has stopped drops the ticket, which reports that.
             let _ = write.responder(ticket).with_leader(CommittedLeaderId::new(term)).await;
         }
+    }
+
+    /// Whether openraft's own lease, which it requires for writes, is valid with some margin.
+    fn has_recent_quorum(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let voter_sets = metrics.membership_config.membership().get_joint_config();
+        let lease = self.timing.lease_for(self.timing.election_max);
+        voter_sets.iter().flatten().all(|voter| *voter == self.me)
+            || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < lease)
     }
 
     /// openraft refuses writes without a lease, so the followers are asked anew, until `end`: one whose
@@ -98,7 +106,6 @@ impl Proposer {
     }
 
     fn known_leader(&self) -> Option<RaftId> {
-        use openraft::async_runtime::watch::WatchReceiver as _;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         // What a group knew when it stopped is no help.

@@ -1,6 +1,7 @@
 //! A group's vote: the one thing that must never be forgotten or go back.
 
 use std::io;
+use std::time::Duration;
 
 use prost::Message;
 use quoris_proto::raft as wire;
@@ -16,19 +17,45 @@ use crate::types::{GroupId, Vote};
 pub(crate) struct Ballot {
     records: Records,
     key: Vec<u8>,
+    promise_key: Vec<u8>,
     lease: Lease,
     fault: Fault,
 }
 
 impl Ballot {
     pub(crate) fn new(records: Records, group: &GroupId, lease: Lease, fault: Fault) -> Self {
-        Self { records, key: format!("raft/{group}/vote").into_bytes(), lease, fault }
+        let key = |name: &str| format!("raft/{group}/{name}").into_bytes();
+        Self { records, key: key("vote"), promise_key: key("promise"), lease, fault }
     }
 
     pub(crate) fn read(&self) -> io::Result<Option<Vote>> {
         let Some(bytes) = self.records.meta.get(&self.key)? else { return Ok(None) };
         let vote = wire::Vote::decode(&bytes[..]).map_err(codec::Malformed::from)?;
         Ok(Some(codec::vote_from_wire(Some(vote))?))
+    }
+
+    /// Records that this node is about to grant leases of `timeout`. Returns the longest lease that
+    /// it may have granted, before this start or from now on. Durable on return.
+    pub(crate) async fn extend_promise(&self, timeout: Duration) -> io::Result<Duration> {
+        if let Some(bytes) = self.records.meta.get(&self.promise_key)? {
+            let millis = bytes[..].try_into().map(u64::from_le_bytes).map_err(io::Error::other)?;
+            if u128::from(millis) >= timeout.as_millis() {
+                return Ok(Duration::from_millis(millis));
+            }
+        }
+        self.save_promise(timeout).await?;
+        Ok(timeout)
+    }
+
+    /// Records that no lease longer than `timeout` is outstanding, as little-endian milliseconds.
+    pub(crate) async fn save_promise(&self, timeout: Duration) -> io::Result<()> {
+        let written = async {
+            self.records
+                .meta
+                .put(&self.promise_key, &(timeout.as_millis() as u64).to_le_bytes())?;
+            self.records.flush().await
+        };
+        written.await.map_err(|error| self.fault.raise("write the lease duration", error))
     }
 
     /// Durable on return, whatever the durability of entries: a node that

@@ -31,6 +31,7 @@ use tonic::Status;
 
 use self::pace::Pace;
 use self::peers::{Lane, Peers};
+pub(crate) use self::pipe::AckRecorder;
 use self::pipe::Pipe;
 use crate::codec;
 use crate::group::compact::Stragglers;
@@ -53,6 +54,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) me: RaftId,
     pub(crate) peers: Peers,
     pub(crate) lease: Lease,
+    pub(crate) acks: AckRecorder,
     /// Where snapshot files are read.
     pub(crate) offload: Offload,
     pub(crate) reach: Reach,
@@ -91,7 +93,7 @@ impl Network {
         let pipe = self.pipe.get_mut().expect("never locked");
         if pipe.is_none() || self.lane != lane {
             let client = self.ours.peers.raft(self.target, lane).map_err(unreachable)?;
-            *pipe = Some(Pipe::open(client));
+            *pipe = Some(Pipe::open(client, self.target, self.ours.acks.clone()));
             self.lane = lane;
         }
         Ok(pipe.as_mut().expect("opened just now"))

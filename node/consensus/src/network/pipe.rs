@@ -10,6 +10,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -23,8 +24,11 @@ use tonic::{Response, Status, Streaming};
 
 use super::peers::Way;
 use super::pieces;
+use crate::clock::{FollowerClocks, NodeClock, Sample};
 use crate::codec::{self, Malformed};
-use crate::types::TypeConfig;
+use crate::lease::{Grant, Lease};
+use crate::timing::Timing;
+use crate::types::{RaftId, TypeConfig};
 
 /// Requests in flight at most.
 const WINDOW: usize = 64;
@@ -39,6 +43,31 @@ pub(super) struct Pipe {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     session: u64,
+    follower: RaftId,
+    acks: AckRecorder,
+}
+
+/// Records the lease and the wall clock that a follower states in its replies.
+#[derive(Clone)]
+pub(crate) struct AckRecorder {
+    pub(crate) lease: Lease,
+    pub(crate) timing: Timing,
+    pub(crate) clock: NodeClock,
+    pub(crate) follower_clocks: FollowerClocks,
+}
+
+impl AckRecorder {
+    fn record(&self, follower: RaftId, request: &InFlight, reply: &wire::AppendReply) {
+        let InFlight { term, sent_at, .. } = *request;
+        if let Some(wire::append_reply::Result::Matched(_)) = reply.result {
+            let timeout = Duration::from_millis(reply.lease_ms.into());
+            self.lease.granted(Grant { follower, term, sent_at, timeout }, &self.timing);
+        }
+        // An older release does not report its clock, and is assumed to agree.
+        let unix_ms = if reply.unix_ms == 0 { self.clock.unix_ms() } else { reply.unix_ms };
+        let received_at = self.clock.boot_time();
+        self.follower_clocks.record(follower, Sample { unix_ms, sent_at, received_at });
+    }
 }
 
 /// The follower answers the call only once it has seen the first request.
@@ -50,10 +79,13 @@ enum Replies {
 struct InFlight {
     session: u64,
     bytes: usize,
+    term: u64,
+    /// Boot time.
+    sent_at: Duration,
 }
 
 impl Pipe {
-    pub(super) fn open(mut client: RaftClient<Way>) -> Self {
+    pub(super) fn open(mut client: RaftClient<Way>, follower: RaftId, acks: AckRecorder) -> Self {
         let (requests, outbound) = mpsc::channel(WINDOW);
         let outbound = ReceiverStream::new(outbound).flat_map(pieces::of);
         let call = async move { client.append_stream(outbound).await };
@@ -63,6 +95,8 @@ impl Pipe {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             session: 0,
+            follower,
+            acks,
         }
     }
 
@@ -91,12 +125,13 @@ impl Pipe {
         route: &wire::Route,
     ) -> Result<(), Status> {
         let route = self.is_unused().then(|| route.clone());
+        let (term, sent_at) = (request.vote.leader_id.term, self.acks.clock.boot_time());
         let request = encode(request, route);
         let bytes = request.encoded_len();
         self.requests
             .try_send(request)
             .map_err(|_| Status::unavailable("the append stream has ended"))?;
-        self.in_flight.push_back(InFlight { session: self.session, bytes });
+        self.in_flight.push_back(InFlight { session: self.session, bytes, term, sent_at });
         self.in_flight_bytes += bytes;
         Ok(())
     }
@@ -110,6 +145,7 @@ impl Pipe {
                 .pop_front()
                 .ok_or_else(|| Status::internal("a reply that nobody asked for"))?;
             self.in_flight_bytes -= answered.bytes;
+            self.acks.record(self.follower, &answered, &reply);
             let result = decode(reply)?;
             if answered.session == self.session {
                 return Ok(result);

@@ -15,11 +15,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quoris_consensus::{
-    AddressBook, Admin, Admission, Announcement, ArchiveOptions, Bus, BusTls, Committed,
+    AddressBook, Admin, Admission, Announcement, ArchiveOptions, Bus, BusTls, Clock, Committed,
     Durability, Encryption, GroupHandle, GroupId, GroupOptions, Load, LogKind, LogPosition,
-    Machine, Offload, Outcome, Peers, Progress, Proposal, ProposeError, Pulse, RaftId, Registry,
-    Scope, Secret, Sizes, Stamp, Standing, Tcp, Timing, Transport, Whole, World, sync_inline,
-    sync_on_threads,
+    Machine, NodeClock, Offload, Outcome, Peers, Progress, Proposal, ProposeError, Pulse, RaftId,
+    Registry, Scope, Secret, Sizes, Stamp, Standing, Tcp, Timing, Transport, Whole, World,
+    sync_inline, sync_on_threads,
 };
 use quoris_storage::{Compaction, Disk, DiskMeta, LogOptions, MemoryDisk, Meta, RealDisk};
 use tokio::net::TcpListener;
@@ -208,6 +208,19 @@ impl Default for Setup {
     }
 }
 
+/// Counts from the node's start. These tests do not compare wall clocks.
+struct TestClock(tokio::time::Instant);
+
+impl Clock for TestClock {
+    fn unix_ms(&self) -> u64 {
+        self.boot_time().as_millis() as u64
+    }
+
+    fn boot_time(&self) -> Duration {
+        self.0.elapsed()
+    }
+}
+
 /// What a node is while it runs.
 pub struct Node {
     pub id: RaftId,
@@ -330,6 +343,7 @@ impl Home {
             offload: if real { Offload::Threads } else { Offload::Inline },
             peers,
             registry: Registry::new(),
+            clock: NodeClock::new(Rc::new(TestClock(tokio::time::Instant::now()))),
             scope: Scope::new(self.id),
             pulse,
         }

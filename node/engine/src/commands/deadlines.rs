@@ -308,10 +308,10 @@ pub fn times<T: Parts>(
     let first = parts::<T>(&args)?;
     reply.array(args.len() - first);
     for part in args.from(first) {
-        reply.integer(match all.and_then(|all| all.deadline_ms(part, cx.now_ms())) {
+        reply.integer(match all.and_then(|all| all.deadline_ms(part, cx.expiry_ms())) {
             None => NO_PART,
             Some(None) => NO_DEADLINE,
-            Some(Some(at_ms)) => shown(at_ms, cx.now_ms()) as i64,
+            Some(Some(at_ms)) => shown(at_ms, cx.now_before(at_ms)) as i64,
         });
     }
     Ok(())

@@ -29,6 +29,7 @@ mod slots;
 mod sorted_sets;
 pub mod streams;
 mod strings;
+mod time;
 mod verify;
 
 pub use self::keys::{FLUSH_MODE, check_flush_mode, check_slots, reads_by_pattern};
@@ -53,5 +54,6 @@ pub static FAMILIES: &[&[Command]] = &[
     sorted_sets::COMMANDS,
     streams::COMMANDS,
     strings::COMMANDS,
+    time::COMMANDS,
     verify::COMMANDS,
 ];

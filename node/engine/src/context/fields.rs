@@ -100,7 +100,7 @@ impl<'e> ReadCx<'e> {
     /// `WRONGTYPE`.
     #[inline]
     pub fn fields(&self, key: &Key<'_>) -> Result<Option<Fields<'e>>> {
-        Ok(self.get::<Hash>(key)?.map(|hash| hash.at(self.now_ms())))
+        Ok(self.get::<Hash>(key)?.map(|hash| hash.at(self.expiry_ms())))
     }
 
     /// The members of the set at a key.
@@ -109,7 +109,7 @@ impl<'e> ReadCx<'e> {
     /// `WRONGTYPE`.
     #[inline]
     pub fn members(&self, key: &Key<'_>) -> Result<Option<Members<'e>>> {
-        Ok(self.get::<Set>(key)?.map(|set| set.at(self.now_ms())))
+        Ok(self.get::<Set>(key)?.map(|set| set.at(self.expiry_ms())))
     }
 }
 

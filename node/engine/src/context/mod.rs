@@ -5,7 +5,7 @@
 //! deletes such a key as soon as something is to be stored in its place.
 //!
 //! Invariant: everything here is a function of the applied entries and the stamp, except that a
-//! [`ReadCx`] outside an entry carries the caller's clock and seed.
+//! [`ReadCx`] outside an entry carries the caller's clock and seed. That clock does not hide keys.
 
 mod fields;
 mod read;

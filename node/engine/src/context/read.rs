@@ -18,6 +18,7 @@ pub struct ReadCx<'e> {
     pub(crate) table: &'e CommandTable,
     pub(crate) db: u16,
     pub(crate) now_ms: u64,
+    pub(crate) expiry_ms: u64,
     pub(crate) version: u32,
     pub(crate) rng: RefCell<Rng>,
     pub(crate) lookups: &'e Lookups,
@@ -50,9 +51,20 @@ impl<'e> ReadCx<'e> {
         self.db
     }
 
-    /// The time that counts for expiry, in milliseconds since the Unix epoch.
+    /// The reader's time, in milliseconds since the Unix epoch. It must not decide what is visible.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    /// Whatever has a deadline at or before this time is hidden.
+    pub fn expiry_ms(&self) -> u64 {
+        self.expiry_ms
+    }
+
+    /// The time from which the remaining lifetime of something visible is counted: before its
+    /// deadline, even if the reader's clock has passed that.
+    pub fn now_before(&self, deadline_ms: u64) -> u64 {
+        self.now_ms.min(deadline_ms.saturating_sub(1))
     }
 
     /// Whether all who run this know a revision of the engine's behaviour: see [`crate::VERSION`].
@@ -94,7 +106,7 @@ impl<'e> ReadCx<'e> {
 
     /// Whether an entry exists as far as clients can tell.
     pub fn is_live(&self, entry: &Entry) -> bool {
-        entry.expire_at_ms().is_none_or(|at| at > self.now_ms)
+        entry.expire_at_ms().is_none_or(|at| at > self.expiry_ms)
     }
 
     /// The entry of a key, unless it has expired. Counts as a use of the key.

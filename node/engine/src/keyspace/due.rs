@@ -65,6 +65,11 @@ impl Database {
         self.due.at(slot.index()) <= now_ms
     }
 
+    /// Whether any entry may have expired at `now_ms`. False is certain.
+    pub(crate) fn may_have_any_expired(&self, now_ms: u64) -> bool {
+        self.due.first() <= now_ms
+    }
+
     /// Records when the entry of a key is due, whose alarm is set to that.
     #[inline]
     pub(super) fn note_due(&mut self, key: &Key<'_>, due_ms: Option<u64>) {

@@ -94,6 +94,7 @@ pub(crate) struct Place<'p> {
     scripting: &'p Scripting,
     table: &'p CommandTable,
     now_ms: u64,
+    expiry_ms: u64,
     version: u32,
     lookups: &'p Lookups,
     touches: bool,
@@ -234,6 +235,7 @@ impl<W: World> Calling<W> {
                     scripting,
                     table,
                     now_ms,
+                    expiry_ms,
                     version,
                     lookups,
                     touches,
@@ -246,6 +248,7 @@ impl<W: World> Calling<W> {
                     table,
                     db,
                     now_ms,
+                    expiry_ms,
                     version,
                     rng,
                     lookups,
@@ -276,9 +279,9 @@ impl<W: World> Calling<W> {
             Here::WaitForLog => here::wait_for_log(args, reply)?,
             Here::Route => reply.ok(),
             Here::Usage => {
-                let Place { keyspace, now_ms, .. } = self.world.place();
+                let Place { keyspace, expiry_ms, .. } = self.world.place();
                 let entry = keyspace.database(self.db).get(&keyspace.key(args.get(2)));
-                let is_live = |at: u64| at > now_ms;
+                let is_live = |at: u64| at > expiry_ms;
                 let entry = entry.filter(|entry| entry.expire_at_ms().is_none_or(is_live));
                 here::usage(entry, reply);
             }
@@ -348,6 +351,7 @@ impl World for Entry<'_, '_> {
             scripting: self.cx.scripting,
             table: self.cx.table,
             now_ms: self.cx.now_ms,
+            expiry_ms: self.cx.now_ms,
             version: self.cx.version,
             lookups: &self.lookups,
             touches: true,
@@ -417,6 +421,7 @@ impl World for &ReadCx<'_> {
             scripting: self.scripting,
             table: self.table,
             now_ms: self.now_ms,
+            expiry_ms: self.expiry_ms,
             version: self.version,
             lookups: self.lookups,
             touches: self.touches,

@@ -115,8 +115,8 @@ impl Session {
             Ok((_, command)) => match command.run {
                 Run::Read(_) => {
                     let mut writer = writer.with_limit(self.limit.unwrap_or(usize::MAX));
-                    let at =
-                        ReadAt { db: self.db, now_ms: self.now_ms, seed: self.seed, touches: true };
+                    let Session { db, now_ms, seed, .. } = *self;
+                    let at = ReadAt { db, now_ms, expiry_ms: now_ms, seed, touches: true };
                     // The error is the reply.
                     let _ = self.engine.read(at, command, args, &mut writer);
                 }

@@ -220,12 +220,12 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
                 let reason = if name == "bind" { NO_SUCH_ADDRESS } else { NO_SUCH_PORT };
                 return Err(refused(SetError::failed(name, reason)));
             }
-            note(&gateway, &change);
+            commit(&gateway, &change);
             gateway.reply(&session, |reply| reply.simple("OK"));
             Ok(())
         })));
     }
-    note(cx.gateway, &change);
+    commit(cx.gateway, &change);
     if is_entry {
         return Ok(Outcome::Write(request));
     }
@@ -270,15 +270,26 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
             gateway.config.borrow_mut().undo(change);
             return Err(error);
         }
-        note(&gateway, &change);
+        commit(&gateway, &change);
         gateway.reply(&session, |reply| reply.simple("OK"));
         Ok(())
     }))
 }
 
-/// Has the journal say what was changed.
-fn note(gateway: &Gateway, change: &Change) {
-    let config = gateway.config.borrow();
+/// Completes a change that can no longer fail: updates the components that keep a copy of their
+/// settings, and records an event for each directive.
+fn commit(gateway: &Gateway, change: &Change) {
+    let config = gateway.config.borrow().clone();
+    gateway.shard.group().set_stall_timeout(config.engine_stall_timeout());
+    if change.changed.iter().any(|changed| changed.directive.name.starts_with("cluster-")) {
+        let cluster = gateway.cluster();
+        let mut options = cluster_options_of(&config, gateway.ports.get());
+        if !change.includes("cluster-announce-bus-port") {
+            // The bus does not follow a change of `port`.
+            options.address.bus_port = cluster.options().address.bus_port;
+        }
+        cluster.configure(options);
+    }
     for directive in change.changed.iter().map(|changed| changed.directive) {
         let value = if directive.sensitive { None } else { config.print(directive.name) };
         let value = value.unwrap_or_else(|| "(redacted)".to_owned());

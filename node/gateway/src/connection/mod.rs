@@ -143,7 +143,6 @@ impl Connection<'_> {
 
     /// Reads once and runs what has arrived. True if there may be more to read at once.
     fn poll_receive(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        self.session.permit.set(false);
         if self.session.input_bytes() > 0 {
             return self.poll_receive_more(cx);
         }
@@ -279,6 +278,8 @@ impl Connection<'_> {
         session.bytes_in.set(session.bytes_in.get() + bytes as u64);
         stats.bytes_in.set(stats.bytes_in.get() + bytes as u64);
         stats.receives.set(stats.receives.get() + 1);
+        // Leadership was confirmed only for the input that had arrived before.
+        session.permit.set(false);
         let now = Instant::now();
         session.active_ms.set(self.gateway.shard.unix_ms(now));
         now

@@ -16,6 +16,7 @@
 
 mod admission;
 mod chunk;
+mod expiry;
 mod rights;
 mod route;
 mod run;
@@ -68,7 +69,8 @@ pub(crate) fn process(
     let has_output = !output.is_empty();
     gateway.output_to(session, output);
     let hold = if has_batch { Hold::Batch } else { hold };
-    if !matches!(hold, Hold::Lease | Hold::Leader | Hold::InFlight) {
+    session.time_committed.set(false);
+    if !matches!(hold, Hold::Lease | Hold::Expiry | Hold::Leader | Hold::InFlight) {
         session.leaderless.set(None);
     }
     if hold != Hold::Free {

@@ -27,6 +27,21 @@ impl Runner<'_> {
         self.if_there_is_room(verdict, entry, writes)
     }
 
+    /// The same for a command that is about to run, so that a read also waits for due expiries.
+    #[inline]
+    pub(super) fn verdict_to_run(
+        &mut self,
+        entry: &Entry,
+        args: &Args<'_>,
+        first: Option<Slot>,
+        writes: bool,
+    ) -> Verdict {
+        match self.verdict(entry, args, first, writes) {
+            Verdict::Here if !writes => self.verdict_on_expiry(entry, args),
+            verdict => verdict,
+        }
+    }
+
     /// The same for a command that does not run yet, so that the lease is not asked for.
     pub(super) fn verdict_to_queue(
         &mut self,
@@ -222,7 +237,7 @@ impl Runner<'_> {
 
     /// Waits, unless the command has been waiting for too long.
     #[cold]
-    fn wait(&mut self, hold: Hold) -> Verdict {
+    pub(super) fn wait(&mut self, hold: Hold) -> Verdict {
         if self.has_batch() {
             return Verdict::Wait(Hold::Batch);
         }

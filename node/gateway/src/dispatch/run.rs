@@ -50,6 +50,8 @@ pub(super) struct Standing {
     pub(super) leads: bool,
     /// Reads may be answered.
     pub(super) reads: bool,
+    /// Something in the selected database may be due to expire.
+    pub(super) has_pending_expiry: bool,
 }
 
 /// Runs the commands that a connection has received by `now`.
@@ -143,7 +145,7 @@ impl<'a> Runner<'a> {
             Run::Write(_) => as_read.is_none(),
             _ => return self.node_command(entry, args, output),
         };
-        match self.verdict(entry, &args, found.prepared.map(|ready| ready.slot), writes) {
+        match self.verdict_to_run(entry, &args, found.prepared.map(|ready| ready.slot), writes) {
             Verdict::Here => {}
             Verdict::Refuse(error) => return self.refuse(entry, &error, output),
             Verdict::Wait(hold) => return Step::Stop(hold),
@@ -232,11 +234,13 @@ impl<'a> Runner<'a> {
     }
 
     pub(super) fn standing(&mut self) -> Standing {
-        let Runner { gateway, now, .. } = *self;
+        let Runner { gateway, session, now, now_ms, .. } = *self;
         *self.standing.get_or_insert_with(|| {
             let group = gateway.shard.joined().expect("the group starts before the first client");
             let leads = gateway.takes_writes(&group) && gateway.shard.is_fit();
-            Standing { leads, reads: leads && group.can_read(now) }
+            let has_pending_expiry =
+                gateway.shard.engine.borrow().has_pending_expiry(session.db.get(), now_ms);
+            Standing { leads, reads: leads && group.can_read(now), has_pending_expiry }
         })
     }
 
@@ -259,8 +263,8 @@ impl<'a> Runner<'a> {
         let (session, db) = (self.session, self.session.db.get());
         self.gateway.observed(&Ran { session, entry, args, db, time: None });
         let engine = self.gateway.shard.engine.borrow();
-        let waiter =
-            Waiter::new(entry, &args, self.session.db.get(), (&engine, self.now, self.now_ms));
+        let expiry_ms = self.gateway.expiry_ms(self.now_ms);
+        let waiter = Waiter::new(entry, &args, db, (&engine, self.now, expiry_ms));
         self.gateway.let_wait(self.session, waiter, None);
         Step::Done(Hold::Blocked)
     }
@@ -333,7 +337,7 @@ impl<'a> Runner<'a> {
         let verdict = match entry.role {
             _ if entry.keys == Keys::None => Verdict::Here,
             Role::Watch if self.session.is_in_multi() => Verdict::Here,
-            Role::Watch => self.verdict(entry, &args, None, false),
+            Role::Watch => self.verdict_to_run(entry, &args, None, false),
             _ if takes_keys => self.verdict(entry, &args, None, true),
             _ => self.channel_verdict(entry, &args),
         };

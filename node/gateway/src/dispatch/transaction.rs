@@ -195,6 +195,10 @@ impl Runner<'_> {
             Verdict::Here => self.verdict_on_conditions(&conditions, transaction.slot(), writes),
             other => other,
         };
+        let verdict = match verdict {
+            Verdict::Here if !writes => self.verdict_on_expiry_in(transaction),
+            other => other,
+        };
         drop(kept);
         match verdict {
             Verdict::Here if needs_room && self.gateway.shard.is_out_of_memory() => {
@@ -325,7 +329,7 @@ impl Runner<'_> {
 
     /// Judges by the conditions of EXEC whether it runs, and whether that depends on the time.
     fn judge_conditions(
-        &self,
+        &mut self,
         conditions: &Conditions,
         writes: bool,
         now_ms: u64,
@@ -333,13 +337,20 @@ impl Runner<'_> {
         if self.has_batch {
             return Ok((Judgement::Wait(Hold::Batch), false));
         }
-        if writes && self.may_change(conditions.keys()) {
+        let decides_expiry = self.decides_expiry();
+        let engine = self.gateway.shard.engine.borrow();
+        let wait = if writes && self.may_change(conditions.keys()) {
+            Some(Hold::InFlight)
+        } else {
+            (decides_expiry && conditions.has_pending_expiry(&engine, now_ms))
+                .then_some(Hold::Expiry)
+        };
+        if let Some(hold) = wait {
             // As for watched keys: a transaction that has not run has done nothing wrong.
             let too_long = self.has_waited_too_long();
-            let wait = Judgement::Wait(Hold::InFlight);
-            return Ok((if too_long { Judgement::Changed } else { wait }, false));
+            return Ok((if too_long { Judgement::Changed } else { Judgement::Wait(hold) }, false));
         }
-        let (hold, expire) = conditions.hold(&self.gateway.shard.engine.borrow(), now_ms)?;
+        let (hold, expire) = conditions.hold(&engine, self.gateway.expiry_ms(now_ms))?;
         Ok((if hold { Judgement::Unchanged } else { Judgement::Changed }, expire))
     }
 

@@ -109,12 +109,16 @@ type Given<'a> = (&'a [u8], u128);
 
 impl Job {
     async fn run(self) -> Result<&'static str> {
-        let _held = HeldWrites::new(&self.gateway);
+        let _held = self.gateway.hold_writes();
         self.come_to_rest().await?;
         let keys: Vec<&[u8]> = self.request.keys.iter().map(Vec::as_slice).collect();
-        let is_there = |key| {
-            self.gateway.shard.engine.borrow().can_depart(self.db, key, self.gateway.shard.now_ms())
-        };
+        let shard = &self.gateway.shard;
+        // Like any read, this sees an expiry only once it is committed.
+        let is_due = shard.engine.borrow().has_pending_expiry(self.db, shard.now_ms());
+        if is_due && tokio::time::timeout(PATIENCE, shard.commit_time()).await != Ok(true) {
+            return Err(replies::TRY_AGAIN);
+        }
+        let is_there = |key| shard.engine.borrow().can_depart(self.db, key, 0);
         if !keys.iter().copied().any(is_there) {
             return Ok("NOKEY");
         }
@@ -140,7 +144,7 @@ impl Job {
     }
 
     fn departing(&self, key: &[u8]) -> Option<quoris_engine::Departing> {
-        self.gateway.shard.engine.borrow().departing(self.db, key, self.gateway.shard.now_ms())
+        self.gateway.shard.engine.borrow().departing(self.db, key, 0)
     }
 
     /// Gives what there is of `keys`; returns what the other server took, and what went wrong.
@@ -177,12 +181,7 @@ impl Job {
         gateway.shard.propose(DEPARTED, payload(self.db, given));
         let end = Instant::now() + PATIENCE;
         let is_there = |(key, digest): &Given<'_>| {
-            gateway.shard.engine.borrow().is_unchanged(
-                self.db,
-                key,
-                *digest,
-                gateway.shard.now_ms(),
-            )
+            gateway.shard.engine.borrow().is_unchanged(self.db, key, *digest, 0)
         };
         while given.iter().any(is_there) {
             if !gateway.shard.group().is_leader() || Instant::now() > end {
@@ -191,22 +190,6 @@ impl Job {
             sleep(LOOK).await;
         }
         Ok(())
-    }
-}
-
-/// Holds back writes of clients while it is there.
-struct HeldWrites<'a>(&'a Gateway);
-
-impl<'a> HeldWrites<'a> {
-    fn new(gateway: &'a Gateway) -> Self {
-        gateway.hold_writes();
-        HeldWrites(gateway)
-    }
-}
-
-impl Drop for HeldWrites<'_> {
-    fn drop(&mut self) {
-        self.0.let_writes_go();
     }
 }
 

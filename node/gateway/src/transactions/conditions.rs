@@ -79,6 +79,13 @@ impl Conditions {
         self.keys.iter().map(|watched| Slot::of_key(&watched.key))
     }
 
+    /// Whether one of the keys exists in the applied state but has expired at `now_ms`.
+    pub(crate) fn has_pending_expiry(&self, engine: &Engine, now_ms: u64) -> bool {
+        self.keys.iter().any(|WatchedKey { db, key, .. }| {
+            engine.key_state(*db, key, 0) != engine.key_state(*db, key, now_ms)
+        })
+    }
+
     /// Whether all of them hold at a time, and whether a key will expire.
     ///
     /// # Errors

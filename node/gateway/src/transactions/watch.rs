@@ -117,7 +117,8 @@ impl Gateway {
         if watching.is_changed || watching.find(db, key).is_some() {
             return;
         }
-        let state = self.shard.engine.borrow().key_state(db, key, self.shard.now_ms());
+        let expiry_ms = self.expiry_ms(self.shard.now_ms());
+        let state = self.shard.engine.borrow().key_state(db, key, expiry_ms);
         watching.keys.push(WatchedKey::new(db, key, state));
         let mut by_key = self.watches.by_key.borrow_mut();
         let watcher = Watcher { db, session: Rc::clone(session) };

@@ -13,7 +13,7 @@ use futures::stream;
 use quoris_consensus::{Arrivals, Consignment, Receipts};
 use quoris_proto::migration::receipt::Standing;
 use quoris_proto::migration::{Opening, Parcel, Receipt};
-use quoris_topology::migration::{Mark, Phase};
+use quoris_topology::migration::{Mark, Phase, Step};
 use quoris_topology::{JobId, Migration};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
@@ -67,7 +67,11 @@ impl Arrival {
         let (arrival, bytes, number) = (Rc::clone(self), parcel.records.len(), parcel.number);
         self.in_flight.set(self.in_flight.get() + bytes);
         shard.make_room(bytes, 1);
-        shard.put_and(import((id, self.attempt), &parcel.records), move |fate| {
+        let payload = match bytes {
+            0 => bytes::Bytes::new(),
+            _ => import((id, self.attempt), &parcel.records),
+        };
+        shard.put_and(payload, move |fate| {
             arrival.in_flight.set(arrival.in_flight.get() - bytes);
             if fate == Fate::Done && number == arrival.applied.get() + 1 {
                 arrival.applied.set(number);
@@ -130,7 +134,15 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: Accepted) {
         tokio::select! {
             () = bell.rung() => if receipts.is_closed() { return },
             parcel = parcels.next(), if arrival.in_flight.get() < IN_FLIGHT_MAX => match parcel {
-                Some(parcel) => arrival.take_in(&office.shard, id, &parcel),
+                Some(parcel) => {
+                    // An older release sends no time.
+                    if parcel.now_ms > 0
+                        && let Err(reason) = office.shard.adopt_time(parcel.now_ms)
+                    {
+                        return office.decide(Step::Cancel { reason }).await;
+                    }
+                    arrival.take_in(&office.shard, id, &parcel);
+                }
                 None => return,
             },
         }

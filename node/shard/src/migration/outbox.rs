@@ -55,6 +55,11 @@ impl Outbox {
         self.state.borrow().bytes < WINDOW_BYTES
     }
 
+    /// Whether everything is confirmed.
+    pub(super) fn is_empty(&self) -> bool {
+        self.state.borrow().parcels.is_empty()
+    }
+
     /// Bytes that are not confirmed.
     pub(super) fn bytes(&self) -> usize {
         self.state.borrow().bytes
@@ -97,7 +102,7 @@ impl Outbox {
         let records = records.clone();
         state.taken += 1;
         let number = state.confirmed + state.taken as u64;
-        Poll::Ready(Some(Parcel { opening: None, number, records }))
+        Poll::Ready(Some(Parcel { opening: None, number, records, now_ms: 0 }))
     }
 }
 

@@ -53,6 +53,8 @@ struct Carried {
     walked: Option<Instant>,
     /// Since when clients wait.
     sealed: Option<Instant>,
+    /// The target has been sent a time at or after the seal.
+    has_sent_time: bool,
     pace: Pace,
     meter: Meter,
 }
@@ -163,6 +165,7 @@ impl Office {
             exported: Exported::default(),
             walked: None,
             sealed: None,
+            has_sent_time: false,
             pace: Pace { from: Instant::now() + delay, bytes: 0 },
             meter: Meter::default(),
         })
@@ -200,7 +203,11 @@ impl Office {
             return Ok(());
         };
         if is_sealed && left.keys_left == 0 {
-            if carried.post.outbox.bytes() > 0 {
+            if !std::mem::replace(&mut carried.has_sent_time, true) {
+                // Keys that were sent earlier may have expired here since.
+                carried.post.outbox.push(Vec::new());
+            }
+            if !carried.post.outbox.is_empty() {
                 bell.rung().await;
                 return Ok(());
             }
@@ -404,6 +411,11 @@ async fn converse(
     let leader = cluster.leader_of(to).ok_or("the target has no leader")?;
     let (number, source) = (post.outbox.begin_stream(), Rc::clone(post));
     let parcels = stream::poll_fn(move |cx| source.outbox.poll_parcel(number, cx));
+    let clock = Rc::downgrade(shard);
+    let parcels = parcels.map(move |mut parcel| {
+        parcel.now_ms = clock.upgrade().map_or(0, |shard| shard.now_ms());
+        parcel
+    });
     let receipts = cluster.transfer(leader, (id, attempt), SendWrapper::new(parcels)).await;
     let mut receipts = receipts.map_err(|error| format!("reach node {leader}: {error}"))?;
     while let Some(receipt) = receipts.next().await {

@@ -53,7 +53,7 @@ fn answer(
     reply.integer(match entry.map(Entry::expire_at_ms) {
         None => -2,
         Some(None) => -1,
-        Some(Some(at_ms)) => shown(at_ms, cx.now_ms()) as i64,
+        Some(Some(at_ms)) => shown(at_ms, cx.now_before(at_ms)) as i64,
     });
     Ok(())
 }

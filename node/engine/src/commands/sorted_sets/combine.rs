@@ -93,7 +93,7 @@ impl Sources for ReadCx<'_> {
     }
 
     fn time_ms(&self) -> u64 {
-        self.now_ms()
+        self.expiry_ms()
     }
 
     fn knows_version(&self, version: u32) -> bool {

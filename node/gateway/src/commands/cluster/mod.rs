@@ -17,6 +17,7 @@ mod migrate;
 mod migrations;
 mod refused;
 mod slot_stats;
+mod time;
 mod verify;
 mod views;
 
@@ -41,7 +42,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 47 = [
+subcommands!(SUBCOMMANDS: 48 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -73,6 +74,7 @@ subcommands!(SUBCOMMANDS: 47 = [
     membership::FORGET,
     membership::RESET,
     membership::CLAIM,
+    time::RESETTIME,
     refused::ADDSLOTS,
     refused::ADDSLOTSRANGE,
     refused::DELSLOTS,
@@ -181,6 +183,8 @@ const HELP_LINES: &[&str] = &[
     "    Return <node-id> replicas.",
     "RESET [HARD|SOFT]",
     "    Empty this node, after it was removed from its cluster, and rename it.",
+    "RESETTIME",
+    "    Set the shard's time back to the leader's clock, after clocks have run ahead.",
     "SAMPLES [COUNT <count>] [SINCE <unix-time-ms>]",
     "    Return the main metrics of this node over the last week.",
     "SAVECONFIG",

@@ -61,6 +61,11 @@ fields! { FIELDS:
         facts.gateway.shard.engine.borrow().feed().map_or(0, |feed| feed.end)
     },
     "quoris_draining" => |facts| facts.gateway.cluster().is_drained(),
+    "quoris_clock_skew_ms" => |facts| {
+        let skew = facts.gateway.shard.clock_skew();
+        Maybe(skew.map(|skew| skew.quorum_offset_ms().saturating_neg().to_string()))
+    },
+    "quoris_time_ahead_ms" => |facts| facts.gateway.shard.time_ahead_ms(),
     "quoris_term" => |facts| facts.status.standing.term,
     "quoris_voters" => |facts| facts.status.standing.voters.len(),
     "quoris_learners" => |facts| facts.status.standing.learners.len(),

@@ -11,6 +11,10 @@ impl Clock for Noon {
     fn unix_ms(&self) -> u64 {
         1_700_000_000_000
     }
+
+    fn boot_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
 }
 
 fn keeper(dir: &Path) -> Keeper {

@@ -150,7 +150,7 @@ fn sort_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         query.weigh = number::parse_leniently;
     }
     let value = |name: &[u8]| cx.value(&cx.keyspace.key(name));
-    let keys = Keys { value: &value, now_ms: cx.now_ms() };
+    let keys = Keys { value: &value, now_ms: cx.expiry_ms() };
     let found = arrange(cx.value(&cx.key(&args, 1)), &query, &keys, reply.remaining())?;
     if cx.knows(RESOURCE_LIMITS) {
         check_lookups(&found, &query)?;

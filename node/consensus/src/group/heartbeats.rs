@@ -1,0 +1,43 @@
+//! Extra heartbeats for voters whose election timeout is shorter than the leader's.
+//!
+//! openraft's heartbeat interval is fixed when the group starts. Without these, such voters would time
+//! out between two heartbeats, and the lease that they grant would keep lapsing.
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::status::{Role, Standing};
+use crate::lease::Lease;
+use crate::timing::Timing;
+use crate::types::Raft;
+
+/// Runs until the group stops.
+pub(super) async fn run(
+    raft: Raft,
+    lease: Lease,
+    timing: Timing,
+    mut standing: watch::Receiver<Standing>,
+) {
+    loop {
+        let shortest = {
+            let standing = standing.borrow_and_update();
+            if standing.role == Role::Stopped {
+                return;
+            }
+            lease.shortest_timeout(&standing.voters)
+        };
+        let shorter =
+            shortest.filter(|timeout| timeout.as_millis() < timing.election_max.as_millis());
+        let interval = shorter.map(|timeout| Timing::for_timeout(timeout).heartbeat);
+        tokio::select! {
+            biased;
+            changed = standing.changed() => if changed.is_err() { return },
+            () = lease.timeout_changed() => {}
+            () = sleep(interval.unwrap_or_default()), if interval.is_some() => {
+                if raft.trigger().heartbeat().await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The internal command behind `CLUSTER RESETTIME`: the only way for a shard's time to decrease.
+
+use quoris_resp::Writer;
+
+use crate::command::{Args, Command, Run};
+use crate::commands::options;
+use crate::context::WriteCx;
+use crate::error::{NOT_INTEGER, Result};
+use crate::spec::{Flags, Group, Spec, integer};
+
+pub(super) const COMMANDS: &[Command] = &[RESET_TIME];
+
+/// quoris.resettime unix-time-milliseconds
+///
+/// Takes effect at the end of the entry. The leader must have removed everything that has expired,
+/// which would otherwise become visible again.
+const RESET_TIME: Command = Command {
+    spec: Spec::new("quoris.resettime", Group::Server, "0.1.0", "Sets the shard's time back.")
+        .args(&[integer("unix-time-milliseconds")])
+        .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
+    run: Run::Write(reset_time),
+};
+
+fn reset_time(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    let now_ms = u64::try_from(options::integer(args.get(1))?).map_err(|_| NOT_INTEGER)?;
+    cx.effects.time_reset_ms = Some(now_ms.min(cx.now_ms()));
+    reply.ok();
+    Ok(())
+}

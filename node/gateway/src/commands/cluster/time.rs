@@ -1,0 +1,56 @@
+//! `CLUSTER RESETTIME`: recovers a shard whose time ran ahead because of wrong clocks.
+
+use std::rc::Rc;
+
+use quoris_engine::{Args, CommandError, Result, version};
+use quoris_resp::Writer;
+use quoris_shard::ResetTimeError;
+use tokio::time::timeout;
+
+use super::admin;
+use crate::registry::{NodeCommand, NodeCx, Outcome};
+use crate::replies;
+
+const NOT_THE_LEADER: CommandError =
+    CommandError::fixed("ERR You should send CLUSTER RESETTIME to a master");
+const BUSY: CommandError = CommandError::fixed(
+    "ERR Shard time cannot be reset during REPLICAOF or another CLUSTER RESETTIME",
+);
+const UNFINISHED: CommandError =
+    CommandError::fixed("TRYAGAIN The reset of shard time did not finish; it is safe to repeat");
+
+/// CLUSTER RESETTIME
+pub(super) const RESETTIME: NodeCommand = NodeCommand::new(
+    admin("resettime", "7.2.0", "Sets the shard's time back to the leader's clock.")
+        .differs("Not in Redis. Returns by how many milliseconds the time was set back."),
+    reset_time,
+);
+
+/// Works with `cluster-enabled no` too: a standalone node has the same problem.
+fn reset_time(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let group = cx.gateway.shard.group();
+    if !group.is_leader() {
+        return Err(NOT_THE_LEADER);
+    }
+    if !cx.gateway.takes_writes(&group) {
+        return Err(replies::TRY_AGAIN);
+    }
+    if cx.gateway.upstream.is_on() {
+        // Only its master may remove expired keys.
+        return Err(BUSY);
+    }
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
+    Ok(Outcome::Later(Box::pin(async move {
+        let _held = gateway.hold_writes();
+        // Expired keys that were removed by then stay removed, so a repeated command makes progress.
+        let limit = gateway.cluster().timing().quorum_timeout();
+        let back_ms = match timeout(limit, gateway.shard.reset_time()).await {
+            Ok(Ok(back_ms)) => back_ms,
+            Ok(Err(ResetTimeError::Unsupported)) => return Err(version::NOT_YET),
+            Ok(Err(ResetTimeError::Busy)) => return Err(BUSY),
+            Ok(Err(ResetTimeError::LeadershipLost)) | Err(_) => return Err(UNFINISHED),
+        };
+        gateway.reply(&session, |reply| reply.integer(back_ms as i64));
+        Ok(())
+    })))
+}

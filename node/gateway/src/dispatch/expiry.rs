@@ -1,0 +1,69 @@
+//! Makes a leader's reads see the expiries that are due.
+//!
+//! A read hides only what has expired at the last applied timestamp. Hiding a key by the local clock
+//! would not be linearizable: an entry that is still replicating, or the next leader with a slower
+//! clock, could extend the key's lifetime afterwards. So when the clock has passed a deadline that a
+//! read can observe, the connection waits ([`Hold::Expiry`]) until an entry with the current time has
+//! been applied. Followers never wait: they see an expiry when it reaches them through the log.
+
+use quoris_engine::commands::reads_by_pattern;
+use quoris_engine::spec::Group;
+use quoris_engine::{Args, Engine};
+
+use super::run::{Runner, Verdict};
+use crate::registry::{Entry, Keys};
+use crate::session::Hold;
+use crate::transactions::Transaction;
+
+impl Runner<'_> {
+    /// Decides whether a read that may otherwise run here must wait for an expiry.
+    #[inline]
+    pub(super) fn verdict_on_expiry(&mut self, entry: &Entry, args: &Args<'_>) -> Verdict {
+        let needs_check = self.standing().has_pending_expiry || entry.as_read.is_some();
+        if needs_check && self.sees_pending_expiry(entry, args, self.session.db.get()) {
+            return self.wait(Hold::Expiry);
+        }
+        Verdict::Here
+    }
+
+    /// The same for a transaction without writes.
+    pub(super) fn verdict_on_expiry_in(&mut self, transaction: &Transaction) -> Verdict {
+        let sees_one = transaction.requests().any(|(_, request)| {
+            let entry = self.gateway.registry.entry(request.number);
+            entry.handler.is_none() && self.sees_pending_expiry(entry, &request.args, request.db)
+        });
+        if sees_one { self.wait(Hold::Expiry) } else { Verdict::Here }
+    }
+
+    /// Whether this node decides when keys expire.
+    pub(super) fn decides_expiry(&mut self) -> bool {
+        self.standing().leads && !self.gateway.expires_by_local_clock()
+    }
+
+    fn sees_pending_expiry(&mut self, entry: &Entry, args: &Args<'_>, db: u16) -> bool {
+        // A read behind a write of its connection runs at the timestamp of that write's entry.
+        !self.has_batch
+            && !self.session.time_committed.get()
+            && self.decides_expiry()
+            && may_observe(&self.gateway.shard.engine.borrow(), entry, args, db, self.now_ms)
+    }
+}
+
+/// Whether the command's reply might change if an entry stamped `now_ms` were applied first.
+fn may_observe(engine: &Engine, entry: &Entry, args: &Args<'_>, db: u16, now_ms: u64) -> bool {
+    let is_pending = |word: usize| engine.key_has_pending_expiry(db, args.get(word), now_ms);
+    match entry.keys {
+        // A script can read undeclared keys of any database.
+        _ if entry.as_read.is_some() => {
+            (0..engine.keyspace().database_count()).any(|db| engine.has_pending_expiry(db, now_ms))
+        }
+        // DBSIZE counts expired keys until they are removed.
+        Keys::None if entry.command.spec.group == Group::Server => false,
+        Keys::None => engine.has_pending_expiry(db, now_ms),
+        _ if reads_by_pattern(entry.command, args).is_some() => {
+            engine.has_pending_expiry(db, now_ms)
+        }
+        Keys::One(word) => is_pending(word.into()),
+        Keys::Several(_) => entry.each_key(args, is_pending),
+    }
+}

@@ -1,0 +1,58 @@
+//! Registers whose values expire while other clients read them and extend their lifetime.
+
+use std::time::Duration;
+
+use quoris_resp::Reply;
+
+use super::register::value;
+use super::{Context, now_ms, told};
+use crate::history::{Ask, Told};
+
+/// All clients move to a new register this often, which keeps each history short enough to search.
+const GENERATION_MS: u64 = 400;
+/// A writer gives up early, so that it finds a new leader while the old one may still have readers.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// Writes on one connection and reads on another until it is told to stop.
+pub async fn run(context: &mut Context) {
+    let mut reader = context.fork(1);
+    tokio::join!(write(context), read(&mut reader));
+}
+
+fn key() -> String {
+    format!("expiring:{}", now_ms() / GENERATION_MS)
+}
+
+async fn write(context: &mut Context) {
+    let mut client = context.connect();
+    let mut sequence = 0;
+    while !context.stop.get() {
+        sequence += 1;
+        let (key, value) = (key(), context.value(sequence));
+        // About as long as a commit takes, so that deadlines pass while entries replicate.
+        let (text, ttl_ms) = (value.to_string(), (5 + context.random.below(40)).to_string());
+        let (ask, words) = match context.random.below(5) {
+            0 => (Ask::Write(value), vec!["SET", &key, &text]),
+            1 | 2 => (Ask::WriteExpiring(value), vec!["SET", &key, &text, "PX", &ttl_ms]),
+            _ => (Ask::Expire, vec!["PEXPIRE", &key, &ttl_ms]),
+        };
+        let pending = context.call(&key, ask);
+        let outcome = told(client.wait(&words, WRITE_TIMEOUT).await, |reply| match reply {
+            Reply::Integer(found) => Told::Found(*found == 1),
+            _ => Told::Ok,
+        });
+        context.history.returned(&pending, outcome);
+        context.pause().await;
+    }
+}
+
+async fn read(context: &mut Context) {
+    let mut client = context.connect();
+    while !context.stop.get() {
+        let key = key();
+        let pending = context.call(&key, Ask::Read);
+        let answer = client.request(&["GET", &key]).await;
+        context.history.returned(&pending, told(answer, value));
+        context.pause().await;
+    }
+}

@@ -1,0 +1,309 @@
+//! Leases, expiry and elections with unequal timeouts, wrong clocks and drained nodes.
+
+use std::net::SocketAddr;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
+
+use quoris_resp::Reply;
+use quoris_tests::clock::FakeClock;
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::tool::cli;
+use quoris_tests::wire::{Wire, ask, info, say, text};
+use quoris_tests::{moves, wait};
+
+const TIMEOUT: &str = "--cluster-node-timeout";
+const HOUR_MS: i64 = 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
+
+fn signal(node: &Node, signal: &str) {
+    let pid = node.pid().expect("it runs").to_string();
+    assert!(Command::new("kill").args([signal, &pid]).status().expect("kill runs").success());
+}
+
+fn with_fake_clocks(shards: usize, nodes: usize, timeout_ms: &str) -> (Cluster, Vec<FakeClock>) {
+    let arguments = [TIMEOUT, timeout_ms, "--enable-debug-command", "yes"];
+    let (nodes, clocks) = (0..nodes).map(|_| FakeClock::start_node(&arguments)).unzip();
+    (Cluster::form(shards, nodes), clocks)
+}
+
+/// Moves a node's wall clock and waits until the node, which caches it, has noticed.
+fn set_clock(node: &Node, clock: &FakeClock, offset_ms: i64) {
+    clock.set_wall_offset(offset_ms);
+    sleep(Duration::from_millis(110));
+    assert_eq!(say(node.address(), "PING"), "PONG");
+}
+
+/// Transfers leadership of the only shard to node `at`.
+fn promote(cluster: &Cluster, at: usize) -> SocketAddr {
+    let address = cluster.nodes[at].address();
+    wait::until("the node leads", || {
+        say(address, "CLUSTER FAILOVER");
+        (cluster.leader_of("k") == at).then_some(address)
+    })
+}
+
+/// Repeats a write until one of `nodes` accepts it, and returns that node's address.
+fn write_to_any(nodes: &[Node], line: &str) -> SocketAddr {
+    wait::until("a node accepts the write", || {
+        let accepts = |node: &SocketAddr| ask(*node, line).is_ok_and(|reply| text(&reply) == "OK");
+        nodes.iter().map(Node::address).find(accepts)
+    })
+}
+
+/// Sends blank-separated commands without waiting for the replies.
+fn send(address: SocketAddr, lines: &str) -> Wire {
+    let mut wire = Wire::connect(address).expect("the node listens");
+    wire.send(format!("{lines}\r\n").as_bytes()).expect("the node reads");
+    wire
+}
+
+fn set_until_tomorrow() -> String {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
+    format!("SET k v EXAT {}", now.as_secs() + 86_400)
+}
+
+/// One shard whose first node has a much longer timeout than the others.
+fn with_mixed_timeouts() -> Cluster {
+    let nodes = ["60000", "1000", "1000"].map(|timeout| Node::start(&[TIMEOUT, timeout]));
+    Cluster::form(1, nodes.into())
+}
+
+#[test]
+fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
+    let cluster = with_mixed_timeouts();
+    let old = promote(&cluster, 0);
+    write_to_any(&cluster.nodes, "SET k old");
+    let mut reader = Wire::connect(old).expect("the node listens");
+    reader.call(&["GET", "k"]).expect("it answers");
+    signal(&cluster.nodes[0], "-STOP");
+    // Sent now, so that it is ready before the messages of the next leader are.
+    reader.send(b"GET ").expect("the kernel buffers it");
+    write_to_any(&cluster.nodes[1..], "SET k new");
+    cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
+    reader.send(b"k\r\n").expect("the kernel buffers it");
+    signal(&cluster.nodes[0], "-CONT");
+    let reply = reader.reply().expect("it answers");
+    assert!(matches!(reply, Reply::Error(_)), "{}", text(&reply));
+}
+
+#[test]
+fn a_leader_sends_heartbeats_as_often_as_its_followers_need_them() {
+    let cluster = with_mixed_timeouts();
+    // An overloaded machine can cause an election, but not every time.
+    let keeps_leading = (0..4).any(|_| {
+        let leader = promote(&cluster, 0);
+        let term = info::<u64>(leader, "quoris_term");
+        sleep(Duration::from_secs(3));
+        info(cluster.nodes[1].address(), "quoris_term") == term
+    });
+    assert!(keeps_leading, "followers time out between two heartbeats");
+}
+
+#[test]
+fn followers_honour_their_lease_after_a_restart_with_a_shorter_timeout() {
+    let mut cluster = Cluster::start(1, 3, &[TIMEOUT, "4000"]);
+    let leader = promote(&cluster, 0);
+    let granted_after = Instant::now();
+    assert_eq!(say(leader, "SET k old"), "OK");
+    signal(&cluster.nodes[0], "-STOP");
+    for follower in &mut cluster.nodes[1..] {
+        follower.kill();
+        follower.set_arguments(&[TIMEOUT, "400"]);
+        follower.restart();
+    }
+    write_to_any(&cluster.nodes[1..], "SET k new");
+    let elapsed = granted_after.elapsed();
+    assert!(elapsed >= Duration::from_secs(4), "a new leader wrote after {elapsed:?}");
+}
+
+#[test]
+fn a_lease_expires_while_the_machine_is_suspended() {
+    let (cluster, clocks) = with_fake_clocks(1, 3, "30000");
+    let leader = promote(&cluster, 0);
+    assert_eq!(say(leader, "SET k v"), "OK");
+    assert_eq!(say(leader, "GET k"), "v");
+    cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
+    clocks[0].set_suspended(HOUR_MS);
+    let reply = say(leader, "GET k");
+    assert!(reply.starts_with("CLUSTERDOWN"), "{reply}");
+}
+
+#[test]
+fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
+    const READS: [&str; 10] = [
+        "GET k",
+        "EXISTS k",
+        "MGET k",
+        "TYPE k",
+        "KEYS k",
+        "SCAN 0 MATCH k COUNT 100000",
+        "HGET h field",
+        "EVAL_RO \"return redis.call('GET', 'k')\" 0",
+        "MULTI\r\nGET k\r\nEXEC",
+        "MULTI\r\nEXEC XX k",
+    ];
+    let last_reply = |wire: &mut Wire, lines: &str| {
+        lines.lines().map(|_| wire.reply().expect("it answers")).last().expect("a command")
+    };
+    let cluster = Cluster::start(1, 3, &[TIMEOUT, "30000"]);
+    let leader = promote(&cluster, 0);
+    let write_for = |ttl: Duration| {
+        let ms = ttl.as_millis();
+        assert_eq!(say(leader, &format!("SET k v PX {ms}")), "OK");
+        assert_eq!(say(leader, &format!("HSETEX h PX {ms} FIELDS 1 field v")), "1");
+    };
+    write_for(Duration::from_hours(1));
+    let expected = READS.map(|lines| last_reply(&mut send(leader, lines), lines));
+
+    let mut readers = wait::until("the writes were stamped before the deadline", || {
+        let ttl = Duration::from_secs(1);
+        write_for(ttl);
+        // The writes cannot commit until the followers continue.
+        cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
+        let mut writer = send(leader, "PERSIST k\r\nHPERSIST h FIELDS 1 field");
+        sleep(ttl);
+        let readers = READS.map(|lines| send(leader, lines));
+        assert_eq!(say(leader, "PING"), "PONG");
+        cluster.nodes[1..].iter().for_each(|node| signal(node, "-CONT"));
+        (writer.reply().expect("it answers") == Reply::Integer(1)).then_some(readers)
+    });
+    for ((reader, lines), expected) in readers.iter_mut().zip(READS).zip(expected) {
+        assert_eq!(last_reply(reader, lines), expected, "{lines}");
+    }
+}
+
+#[test]
+fn an_expired_key_stays_expired_under_a_leader_with_a_slower_clock() {
+    let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
+    for node in &cluster.nodes {
+        assert_eq!(say(node.address(), "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
+    }
+    let leader = promote(&cluster, 0);
+    assert_eq!(say(leader, "SET k v EX 600"), "OK");
+    let set_all = |offset_ms| {
+        let nodes = cluster.nodes.iter().zip(&clocks).rev();
+        nodes.for_each(|(node, clock)| set_clock(node, clock, offset_ms));
+    };
+    set_all(HOUR_MS);
+    wait::until("the key has expired", || {
+        let leader = cluster.nodes[cluster.leader_of("k")].address();
+        (say(leader, "EXISTS k") == "0").then_some(())
+    });
+    set_all(0);
+    let other = (cluster.leader_of("k") + 1) % 3;
+    assert_eq!(say(promote(&cluster, other), "EXISTS k"), "0");
+}
+
+#[test]
+fn a_follower_does_not_expire_keys_by_its_own_clock() {
+    let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
+    assert_eq!(say(promote(&cluster, 0), "SET k v EX 600"), "OK");
+    let mut reader = Wire::connect(cluster.nodes[1].address()).expect("the node listens");
+    let mut call = |words: &[&str]| text(&reader.call(words).expect("it answers"));
+    assert_eq!(call(&["READONLY"]), "OK");
+    wait::until("the follower has the key", || (call(&["GET", "k"]) == "v").then_some(()));
+    set_clock(&cluster.nodes[1], &clocks[1], HOUR_MS);
+    assert_eq!(call(&["GET", "k"]), "v");
+    assert_eq!(call(&["PTTL", "k"]), "1");
+}
+
+#[test]
+fn a_leader_with_a_wrong_clock_does_not_move_shard_time_and_steps_down() {
+    let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
+    assert_eq!(say(promote(&cluster, 0), "SET session v EX 3600"), "OK");
+    set_clock(&cluster.nodes[0], &clocks[0], YEAR_MS);
+    write_to_any(&cluster.nodes, "SET other v");
+    let leader = write_to_any(&cluster.nodes, &set_until_tomorrow());
+    assert_ne!(say(leader, "EXISTS k session"), "0", "shard time has followed the wrong clock");
+    let leader = write_to_any(&cluster.nodes[1..], "SET other v");
+    assert_eq!(say(leader, "EXISTS k session"), "2");
+
+    let report = cli(&["check", &leader.to_string()]);
+    assert_ne!(report.code, Some(0), "{report:#?}");
+    assert!(format!("{report:?}").contains("clock"), "{report:#?}");
+}
+
+#[test]
+fn an_operator_resets_shard_time_without_reviving_expired_keys() {
+    let (mut node, clock) = FakeClock::start_node(&["--enable-debug-command", "yes"]);
+    let address = node.address();
+    assert_eq!(say(address, "CLUSTER RESETTIME"), "0");
+    assert_eq!(say(address, "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
+    assert_eq!(say(address, "SET expired v EX 3600"), "OK");
+    assert_eq!(say(address, "HSETEX h EX 3600 FIELDS 1 field v"), "1");
+    set_clock(&node, &clock, YEAR_MS);
+    assert_eq!(say(address, "SET other v"), "OK");
+    set_clock(&node, &clock, 0);
+    let ahead_ms = || info::<i64>(address, "quoris_time_ahead_ms").expect("it is reported");
+    assert!(ahead_ms() > YEAR_MS - HOUR_MS);
+    let report = cli(&["doctor", &address.to_string()]);
+    assert!(format!("{report:?}").contains("CLUSTER RESETTIME"), "{report:#?}");
+
+    let back_ms: i64 = say(address, "CLUSTER RESETTIME").parse().expect("milliseconds");
+    assert!(back_ms > YEAR_MS - HOUR_MS);
+    for _ in ["after the reset", "after replaying the log"] {
+        write_to_any(std::slice::from_ref(&node), &set_until_tomorrow());
+        assert_eq!(say(address, "EXISTS k other"), "2");
+        assert_eq!(say(address, "EXISTS expired h"), "0");
+        assert!(ahead_ms() < HOUR_MS);
+        node.kill();
+        node.restart();
+    }
+}
+
+#[test]
+fn slots_do_not_move_to_a_shard_whose_time_would_expire_their_keys() {
+    let (cluster, clocks) = with_fake_clocks(2, 2, "2000");
+    let source = cluster.leader_of("k");
+    let (target, source_address) = (1 - source, cluster.nodes[source].address());
+    let slot = say(source_address, "CLUSTER KEYSLOT k");
+    assert_eq!(say(source_address, "SET k v EX 3600"), "OK");
+    set_clock(&cluster.nodes[target], &clocks[target], YEAR_MS);
+    moves::begin(&cluster, &format!("{slot} {slot}"), target);
+    let job = wait::until("the migration has ended", || {
+        let job = format!("{:?}", moves::jobs(source_address).first()?);
+        (job.contains("\"moved\"") || job.contains("\"cancelled\"")).then_some(job)
+    });
+    assert!(job.contains("the times of the two shards differ"), "{job}");
+    assert_eq!(say(cluster.nodes[cluster.leader_of("k")].address(), "GET k"), "v");
+}
+
+#[test]
+fn drained_voters_elect_a_leader_when_no_other_node_can() {
+    let mut cluster = Cluster::start(1, 3, &[TIMEOUT, "1000"]);
+    promote(&cluster, 0);
+    for follower in &cluster.nodes[1..] {
+        assert_eq!(say(follower.address(), "CLUSTER DRAIN"), "OK");
+    }
+    // The topology group's leader moves to the only node that is not drained, too.
+    sleep(Duration::from_secs(1));
+    cluster.nodes[0].kill();
+    write_to_any(&cluster.nodes[1..], "SET k v");
+    write_to_any(&cluster.nodes[1..], "ACL SETUSER stored-in-the-topology on");
+}
+
+#[test]
+fn config_set_takes_effect_or_is_refused() {
+    let node = Node::start(&[]);
+    let address = node.address();
+    let refusal = say(address, "CONFIG SET cluster-node-timeout 2000");
+    assert!(refusal.contains("can't set immutable config"), "{refusal}");
+
+    for (directive, value) in [
+        ("cluster-announce-hostname", "db.example"),
+        ("cluster-announce-ip", "127.0.0.9"),
+        ("cluster-announce-port", "4242"),
+        ("cluster-announce-bus-port", "14242"),
+    ] {
+        assert_eq!(say(address, &format!("CONFIG SET {directive} {value}")), "OK");
+        wait::until(directive, || say(address, "CLUSTER NODES").contains(value).then_some(()));
+    }
+
+    assert_eq!(say(address, "CONFIG SET snapshot-log-bytes 1mb"), "OK");
+    assert_eq!(say(address, &format!("SET k {}", "x".repeat(2 << 20))), "OK");
+    wait::until("the log has triggered a snapshot", || {
+        std::fs::read_dir(node.data().join("snapshots")).ok()?.next().map(drop)
+    });
+}
