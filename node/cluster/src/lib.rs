@@ -199,7 +199,7 @@ impl Cluster {
         let own_address = OwnAddress::load(&*meta, &options.address)?;
         let removal = Removal::known(formation::was_removed(&*meta)?);
         addresses.record(&topology);
-        let versions = Versions::new(engine_version);
+        let versions = Versions::load(engine_version, &*meta)?;
         versions.judge(formation.me(), &topology);
         let claim = formation::stored_claim(&*meta)?;
         if let Some(path) = formation.preserved_writes() {

@@ -42,6 +42,9 @@ struct News {
     /// The newest revision of the engine's behaviour that it knows.
     #[serde(default = "oldest")]
     engine_version: u32,
+    /// The same for the other members of its shard, as far as it knows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    shard_versions: Vec<(NodeId, u32)>,
     /// The number of the users that it has.
     #[serde(default)]
     users: u64,
@@ -158,6 +161,7 @@ impl Cluster {
             leads,
             voters,
             engine_version,
+            shard_versions: self.shard_versions(),
             users,
             verified,
             removed,
@@ -181,6 +185,7 @@ impl Cluster {
             leads,
             voters,
             engine_version,
+            shard_versions,
             users,
             verified,
             removed,
@@ -201,6 +206,7 @@ impl Cluster {
             self.voters.borrow_mut().insert(shard, voters);
         }
         if shard == Some(self.formation.shard().id) {
+            self.learn_relayed_versions(shard_versions);
             self.hear_report(node.raft_id(), verified);
             if is_followed {
                 self.hear_followed();

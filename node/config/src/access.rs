@@ -9,6 +9,7 @@ use super::choices::{
     AppendFsync, BusEncryption, CertificateDemand, EndpointType, LogFormat, LogLevel,
     MaxMemoryPolicy, Permission,
 };
+use super::secrets::FROM_FILE;
 use super::table::index_of;
 use super::{BufferLimits, Config, KeyspaceEvents, Value};
 
@@ -45,6 +46,8 @@ getters! {
     tcp_keepalive -> Option<Duration> = number("tcp-keepalive") => seconds;
     /// `None` lets clients idle for ever.
     timeout -> Option<Duration> = number("timeout") => seconds;
+    /// `None` for no limit.
+    authentication_timeout -> Option<Duration> = number("authentication-timeout") => seconds;
     protected_mode -> bool = flag("protected-mode");
     requirepass -> Option<&str> = text("requirepass") => non_empty;
     aclfile -> Option<&Path> = text("aclfile") => path;
@@ -99,6 +102,10 @@ getters! {
     dir -> &Path = text("dir") => Path::new;
     /// The file in `dir` that a new node takes in.
     dbfilename -> &str = text("dbfilename");
+    appendonly -> bool = flag("appendonly");
+    appendfilename -> &str = text("appendfilename");
+    appenddirname -> &str = text("appenddirname");
+    aof_load_truncated -> bool = flag("aof-load-truncated");
     appendfsync -> AppendFsync = number("appendfsync") => AppendFsync::from_index;
     aof_segment_size -> u64 = number("aof-segment-size") => |n| n as u64;
     snapshot_log_bytes -> u64 = number("snapshot-log-bytes") => |n| n as u64;
@@ -159,7 +166,7 @@ getters! {
     /// Zero for never.
     busy_reply_threshold -> Duration = number("busy-reply-threshold") => milliseconds;
     latency_tracking -> bool = flag("latency-tracking");
-    cluster_slot_stats_enabled -> bool = flag("cluster-slot-stats-enabled");
+    cluster_slot_stats_enabled -> bool = words("cluster-slot-stats-enabled") => |words: &[String]| words != ["no"];
     latency_tracking_info_percentiles -> Vec<f64> =
         words("latency-tracking-info-percentiles") => percentiles;
     notify_keyspace_events -> KeyspaceEvents =
@@ -210,6 +217,12 @@ impl Config {
             0 => self.bus_port(),
             port => port,
         }
+    }
+
+    /// The file that the secret directive at `index` is read from, if any.
+    pub(super) fn secret_file(&self, index: usize) -> Option<&Path> {
+        let (_, file) = FROM_FILE.into_iter().find(|(secret, _)| *secret == index)?;
+        path(text(&self.values[file]))
     }
 
     pub(super) fn set_directory(&mut self, directory: &Path) {

@@ -48,6 +48,9 @@ pub struct CpuUse {
     pub thread_system: Duration,
 }
 
+/// [`Process::unauthenticated_reserve`] if there are enough file descriptors.
+pub const UNAUTHENTICATED_RESERVE: usize = 128;
+
 /// The process that a node runs in. If it runs others too, memory and time are this node's part of them,
 /// as far as they can be told apart.
 pub trait Process {
@@ -59,6 +62,12 @@ pub trait Process {
     /// Bytes that the program has allocated and not freed. Takes less time than [`Process::memory`].
     fn allocated(&self) -> u64 {
         self.memory().allocated
+    }
+
+    /// Bytes that this node can still allocate before the process nears a limit of the operating
+    /// system; `u64::MAX` if none is known.
+    fn available(&self) -> u64 {
+        u64::MAX
     }
 
     /// How much processor time it has used.
@@ -109,6 +118,11 @@ pub trait Process {
     /// room if there is too little.
     fn clients_possible(&self, wanted: usize) -> usize {
         wanted
+    }
+
+    /// How many unauthenticated connections a node may hold beyond `maxclients`.
+    fn unauthenticated_reserve(&self) -> usize {
+        UNAUTHENTICATED_RESERVE
     }
 
     /// Puts a `loglevel` into effect.

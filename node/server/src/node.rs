@@ -25,7 +25,7 @@ use quoris_gateway::settings::{
 };
 use quoris_gateway::{Doors, Gateway, Parts, Ports, Tls};
 use quoris_shard::{
-    Loading, NotTakenIn, PendingSettings, Reclaim, Shard, ShardArrivals, ShardMachine,
+    Loading, NotTakenIn, PendingSettings, Reclaim, RedisFiles, Shard, ShardArrivals, ShardMachine,
     bytes_on_disk, empty_engine, take_in,
 };
 use quoris_storage::{Disk, LogOptions, read_file};
@@ -49,6 +49,15 @@ impl Node {
     /// # Errors
     /// [`StartError`], with what to do about it.
     pub async fn start<T: Transport>(config: Config, world: &World<T>) -> Result<Node, StartError> {
+        Self::start_with_bus_limit(config, world, consensus::UNAUTHENTICATED_MAX).await
+    }
+
+    /// Like [`Node::start`], with at most `bus_limit` unauthenticated connections on the bus.
+    pub(crate) async fn start_with_bus_limit<T: Transport>(
+        config: Config,
+        world: &World<T>,
+        bus_limit: usize,
+    ) -> Result<Node, StartError> {
         let binds = addresses_of(&config).map_err(StartError::Bind)?;
         let tls = Tls::start(&config, world)?;
         let doors = Doors::new(&world.transport);
@@ -92,10 +101,11 @@ impl Node {
             offload: world.offload,
             peers,
             registry: Registry::new(),
+            clock: consensus::NodeClock::new(Rc::clone(&world.clock)),
             scope: Scope::new(world.entropy.next_u64()),
             pulse,
         };
-        let admission = Admission::new(timing);
+        let admission = Admission::with_limit(timing, bus_limit);
         let bus = OpenBus::open(&world.transport, &binds, bus_port, || Bus {
             secret: Some(secret.clone()),
             groups: groups.registry.clone(),
@@ -213,10 +223,18 @@ fn told_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>, Start
     secret.map(Some).ok_or_else(|| refused("not a line of visible ASCII characters".to_owned()))
 }
 
-/// The node's, and where in it a file would be to take in.
-fn directory(gateway: &Gateway) -> (PathBuf, PathBuf) {
+/// The data directory, and the files of Redis that a new node looks for in it.
+fn directory(gateway: &Gateway) -> (PathBuf, RedisFiles) {
     let config = gateway.config.borrow();
-    (config.dir().to_owned(), config.dir().join(config.dbfilename()))
+    let files = RedisFiles {
+        dir: config.dir().to_owned(),
+        rdb_name: config.dbfilename().to_owned(),
+        aof_dir_name: config.appenddirname().to_owned(),
+        aof_name: config.appendfilename().to_owned(),
+        appendonly: config.given("appendonly").map(|_| config.appendonly()),
+        load_truncated: config.aof_load_truncated(),
+    };
+    (files.dir.clone(), files)
 }
 
 async fn start_shard(

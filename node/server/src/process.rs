@@ -8,12 +8,10 @@ use std::time::Duration;
 use quoris_config::LogLevel;
 use quoris_gateway::observe::traces::Trace;
 use quoris_gateway::process::{CpuUse, DiskUse, MemoryUse, Process};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 
-/// Files that a node has open beside its clients: its log, snapshots, and connections to other nodes.
-const OWN_FILES: usize = 256;
 /// What jemalloc counts active memory in.
 const PAGE_BYTES: u64 = 4096;
 
@@ -26,6 +24,7 @@ pub struct SystemProcess {
     arena: Option<Arena>,
     /// How many nodes there are in the process.
     nodes: usize,
+    pub(crate) descriptors: DescriptorBudget,
 }
 
 /// A part of the allocator that counts for itself.
@@ -58,8 +57,13 @@ impl Arena {
 impl SystemProcess {
     /// What a node whose thread is the calling one says of the process, which runs as many `nodes` and
     /// whose log is `logging`.
-    pub fn of_node(logging: Logging, arena: Option<Arena>, nodes: usize) -> Self {
-        let process = SystemProcess { logging, arena, nodes };
+    pub fn of_node(
+        logging: Logging,
+        arena: Option<Arena>,
+        nodes: usize,
+        descriptors: DescriptorBudget,
+    ) -> Self {
+        let process = SystemProcess { logging, arena, nodes, descriptors };
         process.adopt_thread()();
         process
     }
@@ -105,6 +109,28 @@ impl Process for SystemProcess {
             Some(arena) => arena.count("small.allocated") + arena.count("large.allocated"),
             None => stats::allocated::read().map_or(0, |bytes| bytes as u64),
         }
+    }
+
+    fn available(&self) -> u64 {
+        use tikv_jemalloc_ctl::{epoch, stats};
+        let _ = epoch::advance();
+        let bytes = |read: Result<usize, _>| read.map_or(0, |bytes: usize| bytes as u64);
+        let active = bytes(stats::active::read());
+        // jemalloc keeps the address space of freed memory and reuses it.
+        let reusable =
+            (bytes(stats::mapped::read()) + bytes(stats::retained::read())).saturating_sub(active);
+        let left_of = |resource, field| {
+            let limit = getrlimit(resource).current?;
+            let mapped = kilobytes("/proc/self/status", field) * 1024;
+            Some(left_below(limit, mapped.saturating_sub(reusable)))
+        };
+        let machine = Some(kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|it| *it > 0);
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let container = cgroup_limit(&groups, Path::new("/sys/fs/cgroup"));
+        let physical = [machine, container].map(|limit| Some(left_below(limit?, active)));
+        let mapped = [left_of(Resource::As, "VmSize:"), left_of(Resource::Data, "VmData:")];
+        let left = physical.into_iter().chain(mapped).flatten().min();
+        left.map_or(u64::MAX, |left| left / self.nodes as u64)
     }
 
     fn cpu(&self) -> CpuUse {
@@ -187,8 +213,11 @@ impl Process for SystemProcess {
     }
 
     fn clients_possible(&self, wanted: usize) -> usize {
-        let files = self.nodes.saturating_mul(wanted.saturating_add(OWN_FILES));
-        (open_files(files as u64) as usize / self.nodes).saturating_sub(OWN_FILES).clamp(1, wanted)
+        self.descriptors.with_maxclients(wanted).clients.min(wanted)
+    }
+
+    fn unauthenticated_reserve(&self) -> usize {
+        self.descriptors.unauthenticated
     }
 
     fn set_log_level(&self, level: LogLevel) {
@@ -206,24 +235,29 @@ impl Process for SystemProcess {
     }
 }
 
-fn rss() -> u64 {
-    kilobytes("/proc/self/status", "VmRSS:") * 1024
+/// What is left of a memory limit. An eighth is reserved for the log, snapshots and fragmentation.
+fn left_below(limit: u64, used: u64) -> u64 {
+    (limit - limit / 8).saturating_sub(used)
 }
 
-/// How many files the process may open, once that has been raised to `wanted` as far as it can be.
-fn open_files(wanted: u64) -> u64 {
-    let limit = getrlimit(Resource::Nofile);
-    let (current, maximum) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
-    if current >= wanted {
-        return current;
-    }
-    // Only the privileged get more than the maximum.
-    let attempts = [(wanted, maximum.max(wanted)), (wanted.min(maximum), maximum)];
-    let raised = attempts.into_iter().find(|(current, maximum)| {
-        let limit = Rlimit { current: Some(*current), maximum: Some(*maximum) };
-        setrlimit(Resource::Nofile, limit).is_ok()
+/// The lowest memory limit of the cgroups in `groups` (the text of `/proc/self/cgroup`) and of their
+/// ancestors, for cgroup v2 and v1.
+fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
+    let limits = groups.lines().filter_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let (mount, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        let read = |group| fs::read_to_string(mount.join(group).join(file)).ok();
+        Path::new(group).ancestors().filter_map(|it| read(it)?.trim().parse().ok()).min()
     });
-    raised.map_or(current, |(current, _)| current)
+    limits.min()
+}
+
+fn rss() -> u64 {
+    kilobytes("/proc/self/status", "VmRSS:") * 1024
 }
 
 fn disk_under(directory: &Path) -> Option<DiskUse> {

@@ -5,9 +5,9 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 
 use anyhow::Context as _;
-use quoris_consensus::{Committed, Load, LogPosition, Machine, Progress, Recovery};
+use quoris_consensus::{Check, Committed, Load, LogPosition, Machine, Progress, Recovery};
 use quoris_engine::effects::{Effect, Effects};
-use quoris_engine::snapshot::Loader;
+use quoris_engine::snapshot::{Checker, Loader};
 use quoris_engine::{Engine, Seeds, Settings, Stamp, UnknownCommand};
 
 use crate::budget::Chore;
@@ -77,7 +77,7 @@ impl Machine for ShardMachine {
             return;
         }
         let mut outcome = Ok(0);
-        let effects = expiry::apply(&shard, entry.tag, || {
+        let mut effects = expiry::apply(&shard, entry.tag, || {
             let mut engine = shard.engine.borrow_mut();
             let mut applying = engine.begin(stamp, shard.interests.get());
             outcome = applying.run_payload(entry.payload);
@@ -90,6 +90,12 @@ impl Machine for ShardMachine {
                 return;
             }
         };
+        if effects.replay_error.is_some() {
+            shard.replay_error.set(effects.replay_error.take());
+        }
+        if let Some(now_ms) = effects.time_reset_ms {
+            shard.time.reset(now_ms);
+        }
         shard.frontend().applied(effects, entry.tag, stamp);
         settings::applied(&shard, entry.tag);
         functions::applied(&shard, entry.tag);
@@ -142,6 +148,15 @@ impl Machine for ShardMachine {
         }
     }
 
+    fn is_inside_record(&self) -> bool {
+        let shard = self.running();
+        shard.is_some_and(|it| it.engine.try_borrow().is_ok_and(|engine| engine.is_inside_record()))
+    }
+
+    fn check(&self) -> Option<Box<dyn Check>> {
+        Some(Box::new(EngineCheck(Checker::new(self.running()?.check_buffer_bytes()))))
+    }
+
     fn loader(&self) -> Box<dyn Load> {
         Box::new(EngineLoader(Loader::of_state()))
     }
@@ -156,7 +171,7 @@ impl Machine for ShardMachine {
         let mut restored = loaded.0.finish().context("read the snapshot")?;
         let shard = self.shard();
         restored.inherit_script_host(&mut shard.engine.borrow_mut());
-        shard.time.stamped(restored.last_stamp().now_ms);
+        shard.time.reset(restored.last_stamp().now_ms);
         let replaced = shard.engine.replace(restored);
         shard.reclaim.free(vec![replaced.into_garbage()]);
         shard.follow_settings();
@@ -178,6 +193,18 @@ struct EngineLoader(Loader);
 impl Load for EngineLoader {
     fn take(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         self.0.take(bytes).context("read the snapshot")
+    }
+}
+
+struct EngineCheck(Checker);
+
+impl Check for EngineCheck {
+    fn take(&mut self, piece: &[u8], is_inside_record: bool) -> anyhow::Result<()> {
+        Ok(self.0.take(piece, is_inside_record)?)
+    }
+
+    fn finish(self: Box<Self>) -> anyhow::Result<()> {
+        Ok(self.0.finish()?)
     }
 }
 

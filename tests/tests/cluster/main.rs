@@ -8,11 +8,13 @@
 mod addresses;
 mod backup;
 mod bus;
+mod clocks;
 mod crashes;
 mod failover;
 mod followers;
 mod hosts;
 mod import;
+mod interop;
 mod journal;
 mod members;
 mod moving;

@@ -14,6 +14,7 @@ data:
     {{- if gt (mul .Values.pods .Values.nodes) 1 }}
     cluster-require-join yes
     {{- end }}
+    requirepass-file /run/secrets/quoris/password
     cluster-secret-file /run/secrets/quoris/cluster-secret
     {{- with .Values.config }}
 

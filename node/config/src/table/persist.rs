@@ -27,6 +27,20 @@ const DIRECTIVES: &[Directive] = &[
     )
     .checked(checks::file_name)
     .protected(),
+    flag(
+        "appendonly",
+        true,
+        "Which Redis data a new node loads: the AOF (`yes`) or the RDB file (`no`). If not set, the AOF if there is one, otherwise the RDB file. The node's own log is always on.",
+    ),
+    text("appendfilename", "appendonly.aof", "Name of the Redis AOF that a new node loads. Never written.")
+        .at_start(),
+    text("appenddirname", "appendonlydir", "Directory in `dir` that holds a multi-part Redis AOF. Never written.")
+        .at_start(),
+    flag(
+        "aof-load-truncated",
+        true,
+        "Load a Redis AOF whose last write or transaction is incomplete, without that write. With `no` the node refuses to start.",
+    ),
     choice(
         "appendfsync",
         AppendFsync::WORDS,
@@ -54,7 +68,7 @@ const DIRECTIVES: &[Directive] = &[
     ),
     integer(
         "repl-backlog-ttl",
-        (0, i32::MAX as i64),
+        (0, i64::MAX),
         3600,
         "Seconds for which it is kept what a Redis that follows the shard has missed, once none does. 0: for ever.",
     ),
@@ -97,5 +111,6 @@ const DIRECTIVES: &[Directive] = &[
         "Compress long strings in snapshots. Redis does so by default, in a process of its own; here it takes time from the node's clients, three to four seconds for a gigabyte.",
     ),
     text("masterauth", "", "Password at the server that `REPLICAOF` names.").alias("primaryauth").sensitive(),
+    text("masterauth-file", "", "File that contains the value of `masterauth` on a single line.").at_start(),
     text("masteruser", "", "User at that server, if not the default one.").alias("primaryuser").sensitive(),
 ];

@@ -67,9 +67,14 @@ impl Shared {
 impl Admission {
     /// Connections get [`Timing::handshake_timeout`] to authenticate.
     pub fn new(timing: Timing) -> Self {
+        Self::with_limit(timing, UNAUTHENTICATED_MAX)
+    }
+
+    /// Like [`Admission::new`], with `limit` tickets: for a process that is short of descriptors.
+    pub fn with_limit(timing: Timing, limit: usize) -> Self {
         Self(Arc::new(Shared {
             timeout: timing.handshake_timeout(),
-            slots: Arc::new(Semaphore::new(UNAUTHENTICATED_MAX)),
+            slots: Arc::new(Semaphore::new(limit)),
             pending: Mutex::default(),
         }))
     }

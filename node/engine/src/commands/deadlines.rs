@@ -221,7 +221,7 @@ pub fn expire<T: Parts>(
 ) -> Result {
     let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
     cx.get::<T>(&key)?;
-    let at_ms = deadline(args.get(2), unit, now_ms, name)?;
+    let at_ms = deadline(args.get(2), unit, cx.stamp_ms(), name)?;
     let (condition, named) = conditional::<T>(&args)?;
     let is_plain = named == (5 + usize::from(condition.is_some())..args.len());
     if !is_plain && !cx.knows(REDIS_8_8) {
@@ -308,10 +308,10 @@ pub fn times<T: Parts>(
     let first = parts::<T>(&args)?;
     reply.array(args.len() - first);
     for part in args.from(first) {
-        reply.integer(match all.and_then(|all| all.deadline_ms(part, cx.now_ms())) {
+        reply.integer(match all.and_then(|all| all.deadline_ms(part, cx.expiry_ms())) {
             None => NO_PART,
             Some(None) => NO_DEADLINE,
-            Some(Some(at_ms)) => shown(at_ms, cx.now_ms()) as i64,
+            Some(Some(at_ms)) => shown(at_ms, cx.now_before(at_ms)) as i64,
         });
     }
     Ok(())

@@ -5,6 +5,7 @@
 
 mod bitmaps;
 pub mod blocking;
+mod budget;
 mod deadline_options;
 mod deadlines;
 mod decimal;
@@ -19,7 +20,7 @@ mod hyperloglogs;
 mod keys;
 mod lists;
 pub(crate) mod options;
-mod popping;
+pub(crate) mod popping;
 mod scanning;
 mod scripts;
 mod sets;
@@ -28,6 +29,7 @@ mod slots;
 mod sorted_sets;
 pub mod streams;
 mod strings;
+mod time;
 mod verify;
 
 pub use self::keys::{FLUSH_MODE, check_flush_mode, check_slots, reads_by_pattern};
@@ -37,6 +39,7 @@ use crate::command::Command;
 /// Every data command.
 pub static FAMILIES: &[&[Command]] = &[
     bitmaps::COMMANDS,
+    budget::COMMANDS,
     feed::COMMANDS,
     functions::COMMANDS,
     geo::COMMANDS,
@@ -51,5 +54,6 @@ pub static FAMILIES: &[&[Command]] = &[
     sorted_sets::COMMANDS,
     streams::COMMANDS,
     strings::COMMANDS,
+    time::COMMANDS,
     verify::COMMANDS,
 ];

@@ -5,6 +5,7 @@ use quoris_resp::Writer;
 use crate::command::{Args, Command, CommandTable, Run};
 use crate::effects::{Effect, Effects, EventClass, Interests};
 use crate::error::{Result, WRONG_TYPE};
+use crate::growth::{REPEATED_WORDS_MIN, check_repeated_sources};
 use crate::keyspace::access::Clock;
 use crate::keyspace::{
     Before, Collection, Content, Entry, Expiry, Key, KeyHasher, Keyspace, Rebuild, StringRef,
@@ -15,6 +16,7 @@ use crate::rng::Rng;
 use crate::scripting::Scripting;
 use crate::settings::Settings;
 use crate::types::Removed;
+use crate::version::RESOURCE_LIMITS;
 
 /// What a writing handler may see and do.
 pub struct WriteCx<'e> {
@@ -24,6 +26,7 @@ pub struct WriteCx<'e> {
     pub(crate) table: &'e CommandTable,
     pub(crate) db: u16,
     pub(crate) now_ms: u64,
+    pub(crate) stamp_ms: u64,
     pub(crate) version: u32,
     pub(crate) rng: &'e mut Rng,
     pub(crate) effects: &'e mut Effects,
@@ -38,9 +41,21 @@ impl WriteCx<'_> {
         self.db
     }
 
-    /// The entry's time, in milliseconds since the Unix epoch.
+    /// The time that deadlines are compared with, in milliseconds since the Unix epoch. It equals
+    /// [`WriteCx::stamp_ms`], except in a [replay](crate::REPLAY), where it is 0 and nothing expires.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    /// The entry's time, in milliseconds since the Unix epoch: the base of relative TTLs, and the time
+    /// that streams record.
+    pub fn stamp_ms(&self) -> u64 {
+        self.stamp_ms
+    }
+
+    /// Whether the command is part of a [replay](crate::REPLAY).
+    pub(crate) fn is_replay(&self) -> bool {
+        self.now_ms != self.stamp_ms
     }
 
     /// Whether all replicas know a revision of the engine's behaviour: see [`crate::VERSION`].
@@ -88,6 +103,7 @@ impl WriteCx<'_> {
             table: self.table,
             db,
             now_ms: self.now_ms,
+            stamp_ms: self.stamp_ms,
             version: self.version,
             rng: self.rng,
             effects: self.effects,
@@ -99,6 +115,7 @@ impl WriteCx<'_> {
     /// Slot and hash of a key that stands in `args`.
     #[inline]
     pub fn key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
+        debug_assert!(self.table.declares_key(args, word), "word {word} is not a declared key");
         let bytes = args.get(word);
         match args.prepared_for(bytes) {
             Some(ready) => Key { bytes, slot: ready.slot, hash: ready.hash },
@@ -226,6 +243,16 @@ impl WriteCx<'_> {
         }
         let database = self.keyspace.database_mut(self.db);
         Ok(database.grow_string(key, len).expect("made if missing"))
+    }
+
+    /// [`WriteCx::grow_string`] for a length that the request chooses freely.
+    ///
+    /// # Errors
+    /// `WRONGTYPE`, or `-OOM` if the growth exceeds the entry's budget.
+    pub fn extend_string(&mut self, key: &Key<'_>, len: usize) -> Result<&mut [u8]> {
+        let old = self.string(key)?.map_or(0, StringRef::len);
+        self.charge(len.saturating_sub(old))?;
+        self.grow_string(key, len)
     }
 
     /// Marks the string at a key as changed in place or not; `OBJECT ENCODING` can tell.
@@ -367,6 +394,9 @@ impl WriteCx<'_> {
         args: Args<'_>,
         reply: &mut Writer<'_>,
     ) -> Result {
+        if args.len() > REPEATED_WORDS_MIN && self.knows(RESOURCE_LIMITS) {
+            check_repeated_sources(self.keyspace, self.db, command, &args)?;
+        }
         if self.effects.told.is_on() {
             return propagation::run(self, command, args, reply);
         }
@@ -404,13 +434,13 @@ impl WriteCx<'_> {
     /// The time of the entry, and what is recorded of uses.
     #[inline]
     pub(crate) fn clock(&self) -> Clock {
-        Clock { now_ms: self.now_ms, track_frequency: self.settings.track_frequency }
+        Clock { now_ms: self.stamp_ms, track_frequency: self.settings.track_frequency }
     }
 
     #[inline]
     fn store(&mut self, key: &Key<'_>, content: Content<'_>, expiry: Expiry) {
         let clock = self.clock();
-        match self.keyspace.upsert(self.db, key, content, expiry, clock) {
+        match self.keyspace.upsert(self.db, key, content, expiry, self.now_ms, clock) {
             Before::Live => {}
             Before::Missing => self.notify(EventClass::New, "new", key),
             Before::Expired => {

@@ -40,6 +40,7 @@
 
 mod crc64;
 mod distinct;
+mod downgrade;
 mod format;
 mod hash;
 mod input;
@@ -66,6 +67,7 @@ mod zipmap;
 mod tests;
 
 pub(crate) use crc64::crc64;
+pub use downgrade::{Downgraded, downgrade};
 pub(crate) use format::Format;
 pub(crate) use input::Input;
 pub(crate) use load::{load_entry, load_value};
@@ -149,6 +151,8 @@ pub enum RdbError {
     Truncated,
     /// They contradict the format; what was being read.
     Corrupt(&'static str),
+    /// A collection without elements, which some Redis releases have saved. The input is past its end.
+    Empty,
     /// A type of value that this version does not know.
     UnknownType(u8),
     /// Something that servers write and this one has not; what it is.
@@ -157,6 +161,8 @@ pub enum RdbError {
     Module(ModuleName),
     /// The version is newer than this one.
     Version(u16),
+    /// Decompressing them would exceed the memory limit of the reader.
+    TooLarge,
     /// The checksum is that of other bytes.
     Checksum,
 }
@@ -166,10 +172,12 @@ impl fmt::Display for RdbError {
         match self {
             Self::Truncated => f.write_str("the data ends too early"),
             Self::Corrupt(what) => write!(f, "malformed {what}"),
+            Self::Empty => f.write_str("malformed collection without elements"),
             Self::UnknownType(kind) => write!(f, "unknown type of value {kind}"),
             Self::Unsupported(what) => write!(f, "{what}, which is not supported"),
             Self::Module(name) => write!(f, "a value of the module {name}, which is not supported"),
             Self::Version(version) => write!(f, "unknown version {version} of the RDB format"),
+            Self::TooLarge => f.write_str("the decompressed value exceeds the memory limit"),
             Self::Checksum => f.write_str("the checksum does not match"),
         }
     }
@@ -235,17 +243,23 @@ pub(crate) fn seal(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// The value in a payload of `DUMP`.
+/// The value in a payload of `DUMP`, and the bytes that decompression produced: at most `limit`.
 ///
 /// # Errors
 /// [`RdbError::Version`] or [`RdbError::Checksum`] if it is no payload for this version, others if
 /// the value in it is malformed.
-pub(crate) fn restore(payload: &[u8], rebuild: &Rebuild) -> Result<Loaded, RdbError> {
+pub(crate) fn restore(
+    payload: &[u8],
+    rebuild: &Rebuild,
+    limit: usize,
+) -> Result<(Loaded, usize), RdbError> {
     let (format, body) = opened(payload)?;
     let mut input = Input::new(body);
+    input.expansion_left = limit;
     let kind = format.kind(input.byte()?)?;
     let loaded = load_value(kind, &mut input, rebuild)?;
-    if input.is_empty() { Ok(loaded) } else { Err(RdbError::Corrupt("end of payload")) }
+    let expanded = limit - input.expansion_left;
+    if input.is_empty() { Ok((loaded, expanded)) } else { Err(RdbError::Corrupt("end of payload")) }
 }
 
 /// What a payload holds, without version and checksum.

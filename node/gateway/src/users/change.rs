@@ -10,16 +10,16 @@ use std::time::Duration;
 use quoris_config::Holder;
 use quoris_consensus::ProposeError;
 use quoris_engine::access::Wording;
-use quoris_engine::{CommandError, Result, version};
+use quoris_engine::{CommandError, Result};
 use quoris_topology::codec::CHANGE_BYTES_MAX;
 use quoris_topology::{Change, Text, UserChange};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::roster::{Roster, in_record, of_record};
+use super::roster::{Roster, in_record};
 use crate::gateway::Gateway;
 use crate::replies;
 
-/// How long to wait for topology or ping updates before checking again.
+/// How long to wait for the topology update that explains a refusal.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What is to become of users.
@@ -47,21 +47,13 @@ pub(crate) async fn change(
     edit: impl Fn(&Gateway) -> Result<Edit>,
 ) -> Result<Edit> {
     let cluster = gateway.cluster();
-    let (started, timing) = (Instant::now(), cluster.timing());
-    let deadline = started + timing.quorum_timeout();
+    let timing = cluster.timing();
+    let deadline = Instant::now() + timing.quorum_timeout();
     loop {
         let (version, edit) = (cluster.topology().user_version() + 1, edit(gateway)?);
         let Some(wanted) = news(gateway, version, &edit) else { return Ok(edit) };
         if cluster.awaits_join() {
             gateway.check_membership()?;
-        }
-        // What the others know is heard within a second after a start.
-        if !cluster.knows_users() || !edit.set.roles.is_empty() && !knows_roles(gateway) {
-            if started.elapsed() > timing.ping_interval() * 3 {
-                return Err(replies::USERS_UNKNOWN);
-            }
-            sleep(PAUSE).await;
-            continue;
         }
         let told = propose(gateway, &wanted, deadline).await?;
         wait_for(gateway, version, deadline).await?;
@@ -70,13 +62,6 @@ pub(crate) async fn change(
             return Ok(edit);
         }
     }
-}
-
-/// Whether all nodes understand roles, or did when the first was made.
-fn knows_roles(gateway: &Gateway) -> bool {
-    let (cluster, record) = (gateway.cluster(), gateway.users.record.borrow());
-    record.rules.keys().any(|name| of_record(name).0 == Holder::Role)
-        || cluster.all_know(version::ROLES)
 }
 
 /// The change that makes the record say so; nothing if it does.

@@ -6,6 +6,7 @@
 //! what to use instead.
 
 mod backup;
+mod downgrade;
 mod drain;
 mod events;
 mod failover;
@@ -16,6 +17,7 @@ mod migrate;
 mod migrations;
 mod refused;
 mod slot_stats;
+mod time;
 mod verify;
 mod views;
 
@@ -40,7 +42,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 46 = [
+subcommands!(SUBCOMMANDS: 48 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -60,6 +62,7 @@ subcommands!(SUBCOMMANDS: 46 = [
     failover::FAILOVER,
     drain::DRAIN,
     drain::UNDRAIN,
+    downgrade::DOWNGRADE,
     form::FORM,
     form::PLANKEY,
     form::SAVECONFIG,
@@ -71,6 +74,7 @@ subcommands!(SUBCOMMANDS: 46 = [
     membership::FORGET,
     membership::RESET,
     membership::CLAIM,
+    time::RESETTIME,
     refused::ADDSLOTS,
     refused::ADDSLOTSRANGE,
     refused::DELSLOTS,
@@ -130,6 +134,8 @@ const HELP_LINES: &[&str] = &[
     "    Return 1 if this node takes <node-id> for failed, otherwise 0.",
     "COUNTKEYSINSLOT <slot>",
     "    Return the number of keys in <slot>.",
+    "DOWNGRADE <payload>",
+    "    Convert a DUMP payload to the format of Redis 7.0. Sent by cluster-cli export.",
     "DRAIN",
     "    Have this node give up all leadership and take none, until UNDRAIN or its end.",
     "EVENTS [COUNT <count>] [SINCE <unix-time-ms>]",
@@ -177,6 +183,8 @@ const HELP_LINES: &[&str] = &[
     "    Return <node-id> replicas.",
     "RESET [HARD|SOFT]",
     "    Empty this node, after it was removed from its cluster, and rename it.",
+    "RESETTIME",
+    "    Set the shard's time back to the leader's clock, after clocks have run ahead.",
     "SAMPLES [COUNT <count>] [SINCE <unix-time-ms>]",
     "    Return the main metrics of this node over the last week.",
     "SAVECONFIG",
