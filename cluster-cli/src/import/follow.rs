@@ -45,16 +45,18 @@ const MARK_BYTES: usize = 40;
 /// Follows a source until that fails for good, and then reports the failure to the copier.
 pub async fn follow(source: Rc<Source>) {
     let (mut heard, mut is_client, mut db) = (Instant::now(), false, 0);
+    let mut backoff = crate::retry::backoff();
     let failure = loop {
         let before = source.position.borrow().clone();
         let Err(failure) =
             if is_client { watch(&source).await } else { replicate(&source, &mut db).await };
         if *source.position.borrow() != before {
             heard = Instant::now();
+            backoff.reset();
         }
         match failure.code {
             Code::Refused if !is_client && !source.is_followed() => is_client = true,
-            Code::Unreachable if heard.elapsed() < ABSENCE_MAX => sleep(PERIOD).await,
+            Code::Unreachable if heard.elapsed() < ABSENCE_MAX => sleep(backoff.next_delay()).await,
             _ => break failure,
         }
     };
