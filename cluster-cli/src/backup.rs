@@ -1,32 +1,43 @@
 //! `cluster-cli backup`: the state of all shards as RDB files, without a pause.
 //!
-//! Every shard takes a snapshot at the same time, on a follower if one is there, and holds at least
-//! what its leader had applied when the command began: an acknowledged write of before is in the
-//! backup. Each file is the exact state at one index of its shard's log; between shards there is no
-//! common moment.
+//! Each leader confirms its log offset with a quorum. Then all shards take a snapshot at or after that
+//! offset, on a follower if there is one, so the backup has every write acknowledged before it began.
+//! Shards have no common log position. If the slot ownership recorded in the snapshots does not cover
+//! every slot exactly once, because a migration finished in between, the backup starts over.
 
 use std::{
-    fs::{self, File},
+    fs::{self, DirBuilder},
     io::Write,
+    os::unix::fs::DirBuilderExt as _,
     path::Path,
     time::Duration,
 };
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use quoris_resp::Reply;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    args::Backup,
+    args::{Backup, BackupCommand, VerifyBackup},
+    cluster_config::ClusterConfig,
     endpoint::Endpoint,
     failure::{Failure, Outcome},
-    manifest::{CRC64, Manifest, ShardFile, damaged},
-    output::say,
+    manifest::{CONFIG_NAME, CRC64, Manifest, ShardFile, create_private, damaged},
+    output::{say, tell},
+    ownership::{Source, resolve},
+    past,
     progress::Progress,
+    restore_plan::{VerifiedBackup, inspect, slots_from},
     survey::{self, Survey},
     table::{bytes, counted},
-    view::{Role, Shard, slot_ranges},
+    view::{Member, Role, SLOT_COUNT, Shard, slot_ranges, to_ranges},
     wire::{Connection, Read},
 };
+
+/// A backup starts over until this long after its first failure, and at least [`ATTEMPTS_MIN`] times.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const ATTEMPTS_MIN: u32 = 3;
 
 /// How long a shard may take to write its snapshot.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_hours(1);
@@ -38,50 +49,150 @@ const PIECE_PATIENCE: Duration = Duration::from_secs(30);
 pub struct Taken {
     node: Connection,
     cluster: String,
+    config: ClusterConfig,
     /// What it is.
     pub file: ShardFile,
 }
 
 /// Runs the command.
 pub async fn run(args: &Backup) -> Outcome {
+    let dir = match (&args.command, &args.dir) {
+        (Some(BackupCommand::Verify(args)), _) => return verify(args).await,
+        (None, dir) => dir.as_deref().expect("the directory is required without a subcommand"),
+    };
     let password = args.access.password.as_deref();
-    let survey = survey::take(&args.node, password).await?;
-    let gaps = survey.view.uncovered();
-    if !gaps.is_empty() {
-        let gaps = slot_ranges(&gaps);
-        return Err(Failure::refused(format!("nobody owns slots {gaps}; see `cluster-cli check`")));
-    }
-    prepare(&args.dir)?;
+    let mut survey = survey::take(&args.node, password).await?;
+    prepare(dir)?;
     let mut progress = Progress::new(args.output.json);
-    let shards: Vec<&Shard> =
-        survey.view.shards.iter().filter(|shard| !shard.slots.is_empty()).collect();
-    progress.step(format!("taking snapshots of {}", counted(shards.len() as u64, "shard")));
-    let taken = try_join_all(shards.iter().map(|shard| take(&survey, shard, password))).await?;
-    let mut files = Vec::new();
-    let mut cluster = String::new();
-    for (nth, mut taken) in taken.into_iter().enumerate() {
-        let label = format!("shard {} of {}", nth + 1, shards.len());
-        fetch(&mut taken, &args.dir, &label, &mut progress).await?;
-        cluster = taken.cluster;
-        files.push(taken.file);
-    }
-    let manifest = Manifest::new(cluster, files);
-    manifest.write(&args.dir).map_err(|error| unwritable(&args.dir, &error))?;
+    let (mut attempts, mut first_failure, mut backoff) = (0, None, crate::retry::backoff());
+    let (manifest, config) = loop {
+        let mut created = Vec::new();
+        let failure = match attempt(&survey, dir, password, &mut created, &mut progress).await {
+            Ok(backup) => break backup,
+            Err(failure) => failure,
+        };
+        for name in created {
+            fs::remove_file(dir.join(name)).map_err(|error| unwritable(dir, &error))?;
+        }
+        attempts += 1;
+        let elapsed = first_failure.get_or_insert_with(Instant::now).elapsed();
+        if attempts >= ATTEMPTS_MIN && elapsed >= RETRY_TIMEOUT || failure.is_denied() {
+            return Err(failure);
+        }
+        progress.step(format!("starting over: {failure}"));
+        sleep(backoff.next_delay()).await;
+        let members: Vec<Endpoint> = survey.view.members().map(Member::endpoint).collect();
+        for seed in members.iter().cycle().skip(attempts as usize).take(members.len()) {
+            if let Ok(newer) = survey::take(seed, password).await {
+                survey = newer;
+                break;
+            }
+        }
+    };
+    let finish = || {
+        let mut file = create_private(&dir.join(CONFIG_NAME))?;
+        file.write_all(&config)?;
+        file.sync_all()?;
+        manifest.write(dir)
+    };
+    finish().map_err(|error| unwritable(dir, &error))?;
     progress.finish();
     if args.output.json {
         say(serde_json::to_string(&manifest).expect("it has been written once"));
     } else {
         let total = manifest.shards.iter().map(|shard| shard.bytes).sum();
         let shards = counted(manifest.shards.len() as u64, "shard");
-        say(format_args!("{shards}, {} in {}", bytes(total), args.dir.display()));
+        say(format_args!("{shards}, {} in {}", bytes(total), dir.display()));
     }
     Ok(())
 }
 
+/// Fetches one snapshot of every shard. Returns the manifest and the contents of [`CONFIG_NAME`], and
+/// appends the names of the files that it creates to `created`.
+async fn attempt(
+    survey: &Survey,
+    dir: &Path,
+    password: Option<&str>,
+    created: &mut Vec<String>,
+    progress: &mut Progress,
+) -> Outcome<(Manifest, Vec<u8>)> {
+    let shards = &survey.view.shards;
+    progress.step(format!("taking snapshots of {}", counted(shards.len() as u64, "shard")));
+    let outcomes = join_all(shards.iter().map(|shard| take(survey, shard, password))).await;
+    let mut snapshots = Vec::new();
+    for (shard, outcome) in shards.iter().zip(outcomes) {
+        match outcome {
+            Ok(taken) => snapshots.push(taken),
+            // If it has received slots by now, the coverage check fails.
+            Err(_) if shard.slots.is_empty() => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    let (count, mut histories) = (snapshots.len(), Vec::new());
+    for (nth, taken) in snapshots.iter_mut().enumerate() {
+        let path = dir.join(&taken.file.file);
+        let file = create_private(&path).map_err(|error| unwritable(&path, &error))?;
+        created.push(taken.file.file.clone());
+        fetch(taken, file, &path, &format!("shard {} of {count}", nth + 1), progress).await?;
+        histories.push(inspect(dir, &taken.file)?.0);
+    }
+    let sources = resolve(&histories);
+    let owners = |slot: usize| histories.iter().filter(|history| history.serves(slot)).count();
+    let unclear = (0..SLOT_COUNT).filter(|slot| sources[*slot].is_none() || owners(*slot) > 1);
+    let unclear = to_ranges(unclear.map(|slot| slot as u16));
+    if !unclear.is_empty() {
+        return Err(Failure::unfinished(format!(
+            "slots {} are not in exactly one snapshot; see `cluster-cli jobs` and `cluster-cli check`",
+            slot_ranges(&unclear)
+        )));
+    }
+    let cluster = snapshots[0].cluster.clone();
+    let (mut files, mut configs) = (Vec::new(), Vec::new());
+    for (shard, Taken { file, config, .. }) in snapshots.into_iter().enumerate() {
+        let slots = slots_from(&sources, Source { shard, index: file.index });
+        files.push(ShardFile { slots, ..file });
+        configs.push(config);
+    }
+    let config = ClusterConfig::merge(configs).unwrap_or_default().encode();
+    Ok((Manifest::new(cluster, files, &config), config))
+}
+
+/// Runs `backup verify`.
+async fn verify(args: &VerifyBackup) -> Outcome {
+    let mut progress = Progress::new(args.output.json);
+    let backup = VerifiedBackup::open(&args.dir, &mut progress)?;
+    backup.plan().require_complete()?;
+    let plan = past::plan(&backup, &args.point, past::local_time_ms(), &mut progress).await?;
+    plan.require_complete()?;
+    progress.finish();
+    let files = backup.manifest.shards.len();
+    if plan.config.is_none() {
+        tell(OLD_FORMAT);
+    }
+    if args.output.json {
+        let config = plan.config.as_ref();
+        say(json!({
+            "files": files,
+            "slots": SLOT_COUNT,
+            "format": backup.manifest.format,
+            "users": config.map(|config| config.users.len()),
+            "settings": config.map(|config| config.settings.len()),
+        }));
+    } else {
+        let files = counted(files as u64, "file");
+        say(format_args!("ok: {files} with valid checksums, all {SLOT_COUNT} slots covered"));
+    }
+    Ok(())
+}
+
+/// Printed for a backup of format 1.
+pub const OLD_FORMAT: &str = "this backup was written by an earlier release: it has no users, roles or \
+    settings, and does not prove that it was taken from the current leaders' logs";
+
 /// The directory must be new or empty: nothing is overwritten.
 fn prepare(dir: &Path) -> Outcome {
     let failed = |error| unwritable(dir, &error);
-    fs::create_dir_all(dir).map_err(failed)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     if fs::read_dir(dir).map_err(failed)?.next().is_some() {
         return Err(Failure::refused(format!(
             "{} is not empty; name a new directory for each backup",
@@ -101,18 +212,19 @@ pub async fn take(survey: &Survey, shard: &Shard, password: Option<&str>) -> Out
         let slots = slot_ranges(&shard.slots);
         Failure::refused(format!("nobody leads slots {slots}; see `cluster-cli check`"))
     })?;
-    // Only the leader itself knows exactly how far it is.
-    let answer = survey.answer(&leader.id).and_then(|answer| answer.report.as_ref().ok());
-    let offset = answer.and_then(|report| report.own_entry()).map(|member| member.offset);
-    let offset = offset.ok_or_else(|| {
-        Failure::unreachable(format!("{} leads a shard and does not answer", leader.address))
+    let mut node = Connection::open(&leader.endpoint(), password).await?;
+    let info = node.call(&["CLUSTER", "BACKUPINFO"]).await?;
+    let offset = info.field("offset").and_then(Reply::as_integer);
+    let config = info.field("config").and_then(Reply::as_bytes).and_then(ClusterConfig::parse);
+    let (offset, config) = offset.zip(config).ok_or_else(|| {
+        Failure::refused(format!("{} sent a malformed reply to CLUSTER BACKUPINFO", leader.address))
     })?;
     let answers = |id: &str| survey.answer(id).is_some_and(|answer| answer.report.is_ok());
     let followers = shard.members.iter().filter(|it| it.role == Role::Follower && answers(&it.id));
     let mut outcome = None;
     for member in followers.chain([leader]) {
         match take_from(&member.endpoint(), shard, offset, password).await {
-            Ok(taken) => return Ok(taken),
+            Ok(taken) => return Ok(Taken { config, ..taken }),
             Err(failure) => outcome = Some(failure),
         }
     }
@@ -133,7 +245,7 @@ async fn take_from(
         let text = |name| reply.field(name)?.text();
         let id: String = text("shard")?;
         let file = ShardFile {
-            file: format!("slots-{}-index-{}.rdb", shard.slots[0].0, number("index")?),
+            file: format!("shard-{id:.12}-index-{}.rdb", number("index")?),
             shard: id,
             slots: shard.slots.clone(),
             node: address.to_string(),
@@ -148,14 +260,18 @@ async fn take_from(
     let (cluster, file) = read(&reply).ok_or_else(|| {
         Failure::refused(format!("{address} gave an answer to CLUSTER BACKUP that cannot be read"))
     })?;
-    Ok(Taken { node, cluster, file })
+    Ok(Taken { node, cluster, config: ClusterConfig::default(), file })
 }
 
 /// Fetches a snapshot, and compares its checksum.
-async fn fetch(taken: &mut Taken, dir: &Path, label: &str, progress: &mut Progress) -> Outcome {
-    let path = dir.join(&taken.file.file);
-    let failed = |error| unwritable(&path, &error);
-    let mut out = File::options().write(true).create_new(true).open(&path).map_err(failed)?;
+async fn fetch(
+    taken: &mut Taken,
+    mut out: fs::File,
+    path: &Path,
+    label: &str,
+    progress: &mut Progress,
+) -> Outcome {
+    let failed = |error| unwritable(path, &error);
     let (mut digest, mut last) = (CRC64.digest(), Vec::new());
     let take = |_, piece: &[u8]| {
         out.write_all(piece).map_err(failed)?;
@@ -170,7 +286,7 @@ async fn fetch(taken: &mut Taken, dir: &Path, label: &str, progress: &mut Progre
     out.sync_all().map_err(failed)?;
     let checksum = digest.finalize();
     if last != checksum.to_le_bytes() || taken.file.crc64 != format!("{checksum:016x}") {
-        return Err(damaged(&path));
+        return Err(damaged(path));
     }
     Ok(())
 }

@@ -50,6 +50,11 @@ impl Failure {
     pub fn unfinished(message: impl Into<String>) -> Self {
         Self::new(Code::Unfinished, message)
     }
+
+    /// Whether the user lacks a permission, so that a retry is pointless.
+    pub fn is_denied(&self) -> bool {
+        self.message.contains("NOPERM")
+    }
 }
 
 impl From<Unreadable> for Failure {

@@ -38,6 +38,11 @@ impl Login {
         }
     }
 
+    /// The password, if there is one.
+    pub fn password(&self) -> Option<&str> {
+        self.password.as_deref()
+    }
+
     /// What to say before anything else, if anything.
     pub fn words(&self) -> Option<Vec<&str>> {
         command(self.user.as_deref(), self.password.as_deref())

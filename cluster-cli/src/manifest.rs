@@ -4,19 +4,26 @@
 use std::{
     fs::{self, File},
     io::{self, Read, Write},
+    os::unix::fs::OpenOptionsExt as _,
     path::Path,
 };
 
 use crc::{CRC_64_REDIS, Crc, Table};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Failure, Outcome};
+use crate::{
+    failure::{Failure, Outcome},
+    view::SLOT_COUNT,
+};
 
 /// Its name.
 pub const NAME: &str = "manifest.json";
 
-/// Raised when a reader of before could not make sense of it.
-const FORMAT: u32 = 1;
+/// The file with users, roles and settings.
+pub const CONFIG_NAME: &str = "config.txt";
+
+/// Format 1 has no users or settings, and its slots are those of the topology before the snapshots.
+pub const FORMAT: u32 = 2;
 
 /// What RDB files end with.
 pub static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
@@ -33,6 +40,9 @@ pub struct Manifest {
     pub cluster: String,
     /// One file for each shard.
     pub shards: Vec<ShardFile>,
+    /// The CRC-64 of [`CONFIG_NAME`], in hexadecimal digits. Absent in format 1.
+    #[serde(default)]
+    pub config_crc64: Option<String>,
 }
 
 /// The state of a shard at one index of its log, as an RDB file.
@@ -42,7 +52,7 @@ pub struct ShardFile {
     pub file: String,
     /// The id of the shard.
     pub shard: String,
-    /// What the shard owned, as inclusive ranges.
+    /// The slots that are restored from this file, as inclusive ranges.
     pub slots: Vec<(u16, u16)>,
     /// Which node it is from.
     pub node: String,
@@ -60,8 +70,8 @@ pub struct ShardFile {
 
 impl Manifest {
     /// Of these files.
-    pub fn new(cluster: String, shards: Vec<ShardFile>) -> Self {
-        Self { format: FORMAT, cluster, shards }
+    pub fn new(cluster: String, shards: Vec<ShardFile>, config: &[u8]) -> Self {
+        Self { format: FORMAT, cluster, shards, config_crc64: Some(crc64_hex(config)) }
     }
 
     /// Reads the manifest of a directory.
@@ -76,11 +86,18 @@ impl Manifest {
         };
         let manifest: Self =
             serde_json::from_slice(&bytes).map_err(|error| unfit(error.to_string()))?;
-        if manifest.format != FORMAT {
+        if !(1..=FORMAT).contains(&manifest.format) {
             return Err(unfit(format!("form {} is unknown to this release", manifest.format)));
         }
         if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
             return Err(unfit(format!("{} is not a file beside it", shard.file)));
+        }
+        let mut ranges = manifest.shards.iter().flat_map(|shard| &shard.slots);
+        if let Some((first, last)) = ranges.find(|(a, b)| a > b || usize::from(*b) >= SLOT_COUNT) {
+            return Err(unfit(format!("invalid slot range {first}-{last}")));
+        }
+        if manifest.format > 1 && manifest.config_crc64.is_none() {
+            return Err(unfit("config_crc64 is missing".to_owned()));
         }
         Ok(manifest)
     }
@@ -88,12 +105,22 @@ impl Manifest {
     /// Makes a backup complete; durable on return.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let temporary = dir.join("manifest.tmp");
-        let mut file = File::create(&temporary)?;
+        let mut file = create_private(&temporary)?;
         file.write_all(&serde_json::to_vec_pretty(self)?)?;
         file.sync_all()?;
         fs::rename(&temporary, dir.join(NAME))?;
         File::open(dir)?.sync_all()
     }
+}
+
+/// Creates a new file that only its owner can read.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// The CRC-64 of `bytes` as the manifest records it.
+pub fn crc64_hex(bytes: &[u8]) -> String {
+    format!("{:016x}", CRC64.checksum(bytes))
 }
 
 /// The length of an RDB file and the checksum at its end, which is compared with what is before it.
@@ -154,9 +181,9 @@ mod tests {
     fn only_a_manifest_of_this_form_is_read() {
         let dir = tempfile::tempdir().expect("a directory");
         assert!(Manifest::read(dir.path()).is_err());
-        Manifest::new("c".into(), vec![]).write(dir.path()).expect("it can be written");
+        Manifest::new("c".into(), vec![], b"").write(dir.path()).expect("it can be written");
         assert_eq!(Manifest::read(dir.path()).expect("it was written").cluster, "c");
-        let other = r#"{ "format": 2, "cluster": "c", "shards": [] }"#;
+        let other = r#"{ "format": 3, "cluster": "c", "shards": [] }"#;
         fs::write(dir.path().join(NAME), other).expect("it can be written");
         assert!(Manifest::read(dir.path()).is_err());
     }

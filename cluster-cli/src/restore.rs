@@ -4,32 +4,28 @@
 //! The tool does not know the form of values. It hands the files to a node, piece by piece, gets the
 //! requests that make what is in them, and sends each to whoever leads the key's slot now.
 
-use std::{
-    fs::File,
-    io::Read as _,
-    path::{Path, PathBuf},
-};
+use std::{fs::File, io::Read as _, path::Path, time::Duration};
 
 use quoris_resp::{Reply, encode_command};
+use quoris_topology::key_slot;
 use serde_json::json;
-use tempfile::TempDir;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Restore,
+    backup::OLD_FORMAT,
     confirm::confirm,
-    failure::{Failure, Outcome},
+    failure::{Code, Failure, Outcome},
     log::now_ms,
     login::Login,
-    manifest::{Manifest, damaged, verify},
-    output::say,
-    past::Past,
-    program::node_program,
+    output::{say, tell},
+    past,
     progress::Progress,
+    restore_plan::{Part, Plan, VerifiedBackup},
     selection::Selection,
-    survey::{self, Survey},
+    survey::{self, Survey, number},
     table::{bytes, counted},
-    view::slot_ranges,
+    view::{SLOT_COUNT, SlotRange, slot_ranges},
     wire::{Connection, Read},
     writer::{PATIENCE, Request, Writer},
 };
@@ -37,66 +33,172 @@ use crate::{
 /// Unpacked at once.
 const PIECE_BYTES: usize = 256 << 10;
 
+/// How often a file is started, because the node that unpacks it can fail.
+const UNPACK_ATTEMPTS: u32 = 5;
+
+/// A node above its `maxmemory` starts to evict within this time.
+const EVICTION_DELAY: Duration = Duration::from_millis(500);
+
 /// Runs the command.
 pub async fn run(args: &Restore) -> Outcome {
     let password = args.access.password.as_deref();
     let mut progress = Progress::new(args.output.json);
-    let past = past(args).await?;
-    let mut files = whole_files(&args.from, &mut progress)?;
-    let survey = survey::take(&args.node, password).await?;
-    check(&survey, args.replace, args.yes)?;
-    let scratch = TempDir::new().map_err(|error| {
-        Failure::refused(format!("cannot make a temporary directory: {error}; see TMPDIR"))
-    })?;
-    if let Some(past) = &past {
-        for (path, len) in &mut files {
-            *path = past.of(path, &scratch, &mut progress).await?;
-            *len = verify(path)?.0;
-        }
+    let plan = plan(args, &mut progress).await?;
+    if let Some(missing) = plan.missing.as_ref().filter(|_| !args.allow_partial) {
+        return Err(Failure::refused(format!(
+            "{missing}; nothing was changed (--allow-partial restores what is there)"
+        )));
     }
-    let (mut target, mut restored) =
-        (Writer::new(&args.node, Login::own(password), survey.view), 0);
-    for (path, len) in &files {
-        let name = path.display().to_string();
-        let file = (path.as_path(), *len, name.as_str());
-        let unpacker = target.connect().await?;
-        restored += load(file, unpacker, &args.selection, &mut target, &mut progress).await?;
-    }
+    let before = survey::take(&args.node, password).await?;
+    let mut node = Connection::open(&args.node, password).await?;
+    check_databases(&plan, &args.selection, &mut node).await?;
+    let config = plan.config.as_ref().filter(|_| !args.data_only && args.selection.is_identity());
+    let acl_changes = match config {
+        Some(config) => Some(config.acl_changes(&mut node).await?),
+        None => None,
+    };
+    check(&before, args.replace, args.yes)?;
+
+    let mut target = Writer::new(&args.node, Login::own(password), before.view.clone());
+    let keys = load_parts(&plan.parts, &args.selection, &mut target, &mut progress).await?;
+    let evictions = check_evictions(&before, &mut target).await;
     progress.finish();
+    let (mut settings, mut users) = (Ok(0), 0);
+    if let Some((config, acl_changes)) = config.zip(acl_changes) {
+        settings = config.restore_settings(&mut target).await;
+        users = acl_changes.apply(&mut target).await?;
+    } else if plan.config.is_none() && args.from.is_dir() {
+        tell(OLD_FORMAT);
+    }
+    let settings = evictions.and(settings)?;
+    let files = plan.parts.len();
     if args.output.json {
-        say(json!({ "files": files.len(), "keys": restored }));
+        let complete = plan.missing.is_none();
+        say(json!({
+            "files": files, "keys": keys, "users": users, "settings": settings, "complete": complete
+        }));
     } else {
-        let files = counted(files.len() as u64, "file");
-        say(format_args!("restored {} from {files}", counted(restored, "key")));
-    }
-    Ok(())
-}
-
-/// The moment to go back to, if it is not that of the backup.
-async fn past(args: &Restore) -> Outcome<Option<Past<'_>>> {
-    let (Some(until), Some(archive)) = (args.until, &args.archive) else { return Ok(None) };
-    let program = node_program(args.node_binary.as_deref())?;
-    let mut node = Connection::open(&args.node, args.access.password.as_deref()).await?;
-    Ok(Some(Past { program, archive, until_ms: until.unix_ms(now_ms(&mut node).await?) }))
-}
-
-/// The files to restore and their lengths, all of which have been read once.
-fn whole_files(from: &Path, progress: &mut Progress) -> Outcome<Vec<(PathBuf, u64)>> {
-    if from.is_file() {
-        progress.step(format!("verifying {}", from.display()));
-        return Ok(vec![(from.to_owned(), verify(from)?.0)]);
-    }
-    let mut files = Vec::new();
-    for shard in Manifest::read(from)?.shards {
-        let path = from.join(&shard.file);
-        progress.step(format!("verifying {}", path.display()));
-        let (len, crc64) = verify(&path)?;
-        if len != shard.bytes || format!("{crc64:016x}") != shard.crc64 {
-            return Err(damaged(&path));
+        if users + settings > 0 {
+            let settings = counted(settings as u64, "setting");
+            say(format_args!("restored {settings}, and users and roles: {users}"));
         }
-        files.push((path, len));
+        say(format_args!(
+            "restored {} from {}",
+            counted(keys, "key"),
+            counted(files as u64, "file")
+        ));
     }
-    Ok(files)
+    plan.missing.map_or(Ok(()), |why| Err(Failure::unfinished(format!("partial restore: {why}"))))
+}
+
+/// Verifies all input before anything is written.
+async fn plan(args: &Restore, progress: &mut Progress) -> Outcome<Plan> {
+    if args.from.is_file() {
+        if args.point.until.is_some() {
+            return Err(Failure::refused("--until needs the directory of a backup, not one file"));
+        }
+        progress.step(format!("verifying {}", args.from.display()));
+        return Plan::of_file(&args.from);
+    }
+    let mut now = 0;
+    if args.point.until.is_some() {
+        let password = args.access.password.as_deref();
+        now = now_ms(&mut Connection::open(&args.node, password).await?).await?;
+    }
+    past::plan(&VerifiedBackup::open(&args.from, progress)?, &args.point, now, progress).await
+}
+
+/// Refuses a target with too few databases.
+async fn check_databases(plan: &Plan, wanted: &Selection, node: &mut Connection) -> Outcome {
+    let databases = plan.parts.iter().flat_map(|part| &part.preamble.databases);
+    let highest = databases.map(|db| wanted.database(*db)).max();
+    // With a pattern, the keys of that database may not be wanted.
+    let Some(highest) = highest.filter(|db| *db > 0 && !wanted.is_partial()) else { return Ok(()) };
+    node.call(&["SELECT", &highest.to_string()]).await.map(drop).map_err(|failure| {
+        Failure::refused(format!(
+            "the backup has keys in database {highest}, but {failure}; raise `databases` or use \
+             --database"
+        ))
+    })
+}
+
+/// Fails if the target has evicted keys since `before`, because restored keys may be among them.
+async fn check_evictions(before: &Survey, target: &mut Writer) -> Outcome {
+    let has_limit = |report: &survey::Report| number(&report.general, "maxmemory") > Some(0_u64);
+    if before.reports().any(has_limit) {
+        sleep(EVICTION_DELAY).await;
+    }
+    let evicted =
+        |report: &survey::Report| number(&report.general, "evicted_keys").unwrap_or(0_u64);
+    let after = target.survey().await?;
+    let newly_evicted = |report: &survey::Report| {
+        let (old, new) = (before.report(&report.id).map_or(0, evicted), evicted(report));
+        // A restart resets the counter.
+        new.checked_sub(old).unwrap_or(new)
+    };
+    match after.reports().map(newly_evicted).max() {
+        None | Some(0) => Ok(()),
+        Some(count) => Err(Failure::unfinished(format!(
+            "the target evicted at least {} during the restore; raise maxmemory or add shards, and \
+             run it again with --replace",
+            counted(count, "key")
+        ))),
+    }
+}
+
+/// Returns the number of keys.
+async fn load_parts(
+    parts: &[Part],
+    wanted: &Selection,
+    target: &mut Writer,
+    progress: &mut Progress,
+) -> Outcome<u64> {
+    // Every shard has a copy of the function libraries, and some copies may be outdated.
+    let newest = parts.iter().max_by_key(|part| part.preamble.functions_version);
+    let mut keys = 0;
+    for part in parts {
+        let name = part.path.display().to_string();
+        let len = part.path.metadata().map_or(0, |metadata| metadata.len());
+        let functions = newest.is_some_and(|newest| std::ptr::eq(newest, part));
+        let filter = Filter::new(wanted, &part.slots, functions);
+        let mut attempts = 0;
+        keys += loop {
+            attempts += 1;
+            let (file, unpacker) = ((&*part.path, len, &*name), target.connect().await?);
+            match load_filtered(file, unpacker, &filter, target, progress).await {
+                Ok(keys) => break keys,
+                Err(failure) if failure.code == Code::Unreachable && attempts < UNPACK_ATTEMPTS => {
+                }
+                Err(failure) => {
+                    let message = format!("the restore is incomplete: {failure}");
+                    return Err(Failure::unfinished(message));
+                }
+            }
+        };
+    }
+    Ok(keys)
+}
+
+/// What is taken from a file.
+struct Filter<'a> {
+    wanted: &'a Selection,
+    /// Indexed by slot.
+    slots: Vec<bool>,
+    functions: bool,
+}
+
+impl<'a> Filter<'a> {
+    fn new(wanted: &'a Selection, ranges: &[SlotRange], functions: bool) -> Self {
+        let mut slots = vec![false; SLOT_COUNT];
+        for (first, last) in ranges {
+            slots[usize::from(*first)..=usize::from(*last)].fill(true);
+        }
+        Filter { wanted, slots, functions }
+    }
+
+    fn target(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
+        self.wanted.target(db, key).filter(|_| self.slots[usize::from(key_slot(key).get())])
+    }
 }
 
 /// Refuses a cluster that cannot take all keys, or has some already and is not meant to.
@@ -122,9 +224,20 @@ pub fn check(survey: &Survey, may_replace: bool, yes: bool) -> Outcome {
 /// Brings the wanted keys of an RDB file, which has a length and a name to people, to where they go.
 /// `unpacker` is a node of Quoris, which only has to understand the file. Returns how many there were.
 pub async fn load(
+    file: (&Path, u64, &str),
+    unpacker: Connection,
+    wanted: &Selection,
+    target: &mut Writer,
+    progress: &mut Progress,
+) -> Outcome<u64> {
+    let filter = Filter::new(wanted, &[(0, SLOT_COUNT as u16 - 1)], true);
+    load_filtered(file, unpacker, &filter, target, progress).await
+}
+
+async fn load_filtered(
     (path, len, name): (&Path, u64, &str),
     mut unpacker: Connection,
-    wanted: &Selection,
+    filter: &Filter<'_>,
     target: &mut Writer,
     progress: &mut Progress,
 ) -> Outcome<u64> {
@@ -132,7 +245,7 @@ pub async fn load(
     let mut file = File::open(path).map_err(unreadable)?;
     let (mut read, mut keys, mut db, mut ended) = (0, 0, 0, false);
     let mut piece = vec![0; PIECE_BYTES];
-    let (mut waiting, begun) = (Vec::new(), Instant::now());
+    let (mut waiting, mut protections, begun) = (Vec::new(), Vec::new(), Instant::now());
     while !ended {
         let got = file.read(&mut piece).map_err(unreadable)?;
         ended = got == 0;
@@ -143,11 +256,12 @@ pub async fn load(
         let (reply, delivered) =
             tokio::join!(unpacker.pipeline(&request, 1, PATIENCE), target.deliver(waiting));
         delivered?;
+        target.deliver(std::mem::take(&mut protections)).await?;
         let reply = reply?.pop().expect("one was asked for");
         if let Some(text) = reply.as_error() {
             return Err(Failure::refused(format!("{name}: {text}")));
         }
-        waiting = sort_out(&reply, &mut db, wanted, target).await?;
+        waiting = sort_out(&reply, &mut db, filter, &mut protections, target).await?;
         keys += waiting.len() as u64;
         read += got as u64;
         let rate = bytes((read as f64 / begun.elapsed().as_secs_f64()) as u64);
@@ -160,15 +274,17 @@ pub async fn load(
         progress.part(read as f64 / len as f64, text);
     }
     target.deliver(waiting).await?;
+    target.deliver(protections).await?;
     Ok(keys)
 }
 
 /// Makes the libraries of functions, which any leader takes for all shards, and returns the requests
-/// that make keys.
+/// that make keys. `protections` receives the `BLESS` requests, which must be sent after those.
 async fn sort_out(
     unpacked: &Reply,
     db: &mut u16,
-    wanted: &Selection,
+    filter: &Filter<'_>,
+    protections: &mut Vec<Request>,
     target: &mut Writer,
 ) -> Outcome<Vec<Request>> {
     let mut requests = Vec::new();
@@ -180,10 +296,17 @@ async fn sort_out(
                 *db = number.unwrap_or(0);
             }
             [b"RESTORE", key, ..] => {
-                let Some((db, key)) = wanted.target(*db, key) else { continue };
+                let Some((db, key)) = filter.target(*db, key) else { continue };
                 let words = [&words[..1], &[&key], &words[2..]].concat();
                 requests.push(Request::about(&key, db, &words));
             }
+            [b"BLESS", verb, key, flag] => {
+                let key = filter.target(*db, key).filter(|_| target.is_quoris());
+                let Some((db, key)) = key else { continue };
+                let request = Request::about(&key, db, &[b"BLESS", verb, &key, flag]);
+                protections.push(request.unless_expired());
+            }
+            [b"FUNCTION", ..] if !filter.functions => {}
             _ => drop(target.deliver(vec![Request::of_any(0, &words)]).await?),
         }
     }

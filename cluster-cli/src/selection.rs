@@ -76,7 +76,8 @@ impl Selection {
         all.filter(|(db, name)| self.target(*db, name).as_ref() == Some(&here)).collect()
     }
 
-    fn database(&self, db: u16) -> u16 {
+    /// The database that the keys of `db` go to.
+    pub fn database(&self, db: u16) -> u16 {
         self.databases.iter().find(|(old, _)| *old == db).map_or(db, |(_, new)| *new)
     }
 }

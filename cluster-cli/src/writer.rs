@@ -1,8 +1,15 @@
 //! Keys on their way into a cluster: every request goes to whoever leads the slot of its key now.
 //!
 //! A request that a change of leader has cost is sent again. So it must do no harm to be made twice.
+//!
+//! A `RESTORE` with a large payload would exceed `proto-max-bulk-len` or `client-query-buffer-limit`. For
+//! a Quoris target, its payload is uploaded in chunks to a temporary hash in the same slot, and
+//! `RESTORE-CHUNKS` then replaces the key and deletes the hash atomically.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use quoris_resp::{Reply, encode_command};
@@ -10,9 +17,12 @@ use quoris_topology::key_slot;
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    args::Side,
     endpoint::Endpoint,
     failure::{Failure, Outcome},
     login::Login,
+    manifest::crc64_hex,
+    survey::{self, Survey},
     view::{Member, Shard, View},
     wire::Connection,
 };
@@ -23,28 +33,66 @@ pub const PATIENCE: Duration = Duration::from_mins(2);
 /// How long a shard may be without a leader.
 const LEADERLESS_MAX: Duration = Duration::from_mins(1);
 
-/// Errors after which another try may succeed, by their codes.
-const TRANSIENT: [&str; 7] =
-    ["MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"];
+/// Errors after which another try may succeed, by their prefixes.
+const TRANSIENT: [&str; 11] = [
+    "MOVED",
+    "ASK",
+    "TRYAGAIN",
+    "CLUSTERDOWN",
+    "LOADING",
+    "MASTERDOWN",
+    "READONLY",
+    "BUSY ",
+    "ERR outcome unknown",
+    // Until a new leader has heard which release the other nodes run.
+    "ERR This form of the command is available once",
+    "ERR it is not known whether",
+];
+
+/// Larger payloads are sent in chunks of this size. The request limits of a node are at least 1 MiB.
+const CHUNK_BYTES: usize = 512 << 10;
+/// Requests are pipelined until they have this many bytes.
+const BATCH_BYTES: usize = 4 << 20;
+/// The chunks of an interrupted upload expire this long after the last one.
+const CHUNKS_TTL_MS: &[u8] = b"3600000";
+/// The reply to a repeated `RESTORE-CHUNKS`, or to one whose chunks were evicted.
+const MISSING_CHUNKS: &str = "ERR chunks of the payload are missing";
+const UPLOAD_ATTEMPTS: u32 = 3;
 
 /// A request about one key.
 pub struct Request {
     db: u16,
     slot: u16,
     bytes: Vec<u8>,
+    /// The words of a `RESTORE` with a large payload; `bytes` is empty then.
+    large_restore: Vec<Vec<u8>>,
+    /// An error that is returned as the reply instead of failing the delivery.
+    tolerated: Option<&'static str>,
 }
 
 impl Request {
     /// A command whose key is this one.
     pub fn about(key: &[u8], db: u16, words: &[&[u8]]) -> Request {
-        Request { slot: key_slot(key).get(), ..Request::of_any(db, words) }
+        let slot = key_slot(key).get();
+        match words {
+            [b"RESTORE", _, _, payload, ..] if payload.len() > CHUNK_BYTES => {
+                let large_restore = words.iter().map(|word| word.to_vec()).collect();
+                Request { db, slot, bytes: Vec::new(), large_restore, tolerated: None }
+            }
+            _ => Request { slot, ..Request::of_any(db, words) },
+        }
     }
 
     /// A command that any leader takes.
     pub fn of_any(db: u16, words: &[&[u8]]) -> Request {
         let mut bytes = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
         encode_command(&mut bytes, words.iter().copied());
-        Request { db, slot: 0, bytes }
+        Request { db, slot: 0, bytes, large_restore: Vec::new(), tolerated: None }
+    }
+
+    /// The same request, for a key that may have expired.
+    pub fn unless_expired(self) -> Request {
+        Request { tolerated: Some("ERR no such key"), ..self }
     }
 }
 
@@ -54,12 +102,16 @@ pub struct Writer {
     login: Login,
     view: View,
     links: BTreeMap<Endpoint, Link>,
+    /// Rotates the node that is asked first, so that one with a stale view cannot stall the writer.
+    lookups: usize,
 }
 
 /// A connection to a leader, and the database that it has selected.
 struct Link {
     node: Connection,
     db: u16,
+    /// The databases that the server is known to have.
+    databases: BTreeSet<u16>,
 }
 
 /// A request and its place among those that were asked for.
@@ -68,18 +120,100 @@ type Placed<T> = (usize, T);
 impl Writer {
     /// A writer to the cluster that `seed` belongs to and that looks so.
     pub fn new(seed: &Endpoint, login: Login, view: View) -> Writer {
-        Writer { seed: seed.clone(), login, view, links: BTreeMap::new() }
+        Writer { seed: seed.clone(), login, view, links: BTreeMap::new(), lookups: 0 }
     }
 
     /// A connection of its own to some node of the cluster.
     pub async fn connect(&self) -> Outcome<Connection> {
-        Connection::open_as(&self.seed, &self.login).await
+        let mut outcome = self.connect_to(&self.seed).await;
+        for member in self.view.members() {
+            if outcome.is_err() {
+                outcome = self.connect_to(&member.endpoint()).await;
+            }
+        }
+        outcome
+    }
+
+    /// A connection of its own to one node.
+    pub async fn connect_to(&self, node: &Endpoint) -> Outcome<Connection> {
+        Connection::open_as(node, &self.login).await
+    }
+
+    /// Whether the target is a Quoris cluster, and not Redis or Valkey.
+    pub fn is_quoris(&self) -> bool {
+        matches!(self.login.side, Side::Cluster)
+    }
+
+    /// Surveys the target, which is a Quoris cluster, through any node that answers.
+    pub async fn survey(&mut self) -> Outcome<Survey> {
+        self.look_again().await;
+        survey::take(&self.connect().await?.endpoint(), self.login.password()).await
     }
 
     /// Has the leaders carry requests out, again and again if they change. Returns the replies, in the
     /// order of the requests. A request that is refused for good is a failure.
     pub async fn deliver(&mut self, requests: Vec<Request>) -> Outcome<Vec<Reply>> {
-        let deadline = Instant::now() + LEADERLESS_MAX;
+        let (mut replies, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
+        for mut request in requests {
+            let large = std::mem::take(&mut request.large_restore);
+            let words: Vec<&[u8]> = large.iter().map(Vec::as_slice).collect();
+            let is_chunked = !words.is_empty() && self.is_quoris();
+            if is_chunked || batch_bytes >= BATCH_BYTES {
+                replies.extend(self.deliver_batch(std::mem::take(&mut batch)).await?);
+                batch_bytes = 0;
+            }
+            if is_chunked {
+                replies.push(self.restore_in_chunks(request.db, &words).await?);
+                continue;
+            }
+            if !words.is_empty() {
+                encode_command(&mut request.bytes, words.into_iter());
+            }
+            batch_bytes += request.bytes.len();
+            batch.push(request);
+        }
+        replies.extend(self.deliver_batch(batch).await?);
+        Ok(replies)
+    }
+
+    /// `words` are those of `RESTORE key ttl payload [option ...]`.
+    async fn restore_in_chunks(&mut self, db: u16, words: &[&[u8]]) -> Outcome<Reply> {
+        let (key, ttl, payload, options) = (words[1], words[2], words[3], &words[4..]);
+        let chunks_key = chunks_key(key);
+        let request = |words: &[&[u8]]| Request::about(key, db, words);
+        let upload = async {
+            for _ in 0..UPLOAD_ATTEMPTS {
+                self.deliver_batch(vec![request(&[b"UNLINK", &chunks_key])]).await?;
+                let mut chunks = payload.chunks(CHUNK_BYTES).enumerate().peekable();
+                while chunks.peek().is_some() {
+                    let mut batch = Vec::new();
+                    for (number, chunk) in chunks.by_ref().take(BATCH_BYTES / CHUNK_BYTES) {
+                        let field = number.to_string();
+                        batch.push(request(&[b"HSET", &chunks_key, field.as_bytes(), chunk]));
+                        batch.push(request(&[b"PEXPIRE", &chunks_key, CHUNKS_TTL_MS]));
+                    }
+                    self.deliver_batch(batch).await?;
+                }
+                let words = [&[b"RESTORE-CHUNKS", key, ttl, &chunks_key], options].concat();
+                let last = Request { tolerated: Some(MISSING_CHUNKS), ..request(&words) };
+                let reply = self.deliver_batch(vec![last]).await?.remove(0);
+                if reply.as_error().is_none() {
+                    return Ok(reply);
+                }
+            }
+            Err(Failure::unfinished("its chunks keep disappearing; check maxmemory of the target"))
+        };
+        let failure = match upload.await {
+            Ok(reply) => return Ok(reply),
+            Err(failure) => failure,
+        };
+        // If this fails too, the chunks expire.
+        let _ = self.deliver_batch(vec![request(&[b"UNLINK", &chunks_key])]).await;
+        Err(Failure::unfinished(format!("large key {}: {failure}", key.escape_ascii())))
+    }
+
+    async fn deliver_batch(&mut self, requests: Vec<Request>) -> Outcome<Vec<Reply>> {
+        let mut first_failure = None;
         let mut replies: Vec<Reply> = requests.iter().map(|_| Reply::Null).collect();
         let mut requests: Vec<Placed<Request>> = requests.into_iter().enumerate().collect();
         let mut backoff = None;
@@ -102,7 +236,7 @@ impl Writer {
             }
             requests = left;
             if let Some(reason) = reason {
-                if Instant::now() >= deadline {
+                if first_failure.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_MAX {
                     return Err(Failure::unfinished(format!("{reason}; run it again")));
                 }
                 sleep(backoff.get_or_insert_with(crate::retry::backoff).next_delay()).await;
@@ -122,7 +256,10 @@ impl Writer {
 
     /// Asks who leads, whoever answers first.
     async fn look_again(&mut self) {
-        let known: Vec<Endpoint> = self.view.members().map(Member::endpoint).collect();
+        let mut known: Vec<Endpoint> = self.view.members().map(Member::endpoint).collect();
+        known.push(self.seed.clone());
+        self.lookups = (self.lookups + 1) % known.len();
+        known.rotate_left(self.lookups);
         for address in known {
             let node = Connection::open_as(&address, &self.login).await;
             let Ok(mut node) = node else { continue };
@@ -134,6 +271,18 @@ impl Writer {
             }
         }
     }
+}
+
+/// The name of the temporary hash for `key`: in the same slot, and the same in every run.
+fn chunks_key(key: &[u8]) -> Vec<u8> {
+    let mut tags = (0..u32::MAX).map(|number| number.to_string());
+    let slot = key_slot(key);
+    let tag = tags.find(|tag| key_slot(tag.as_bytes()) == slot).expect("numbers reach every slot");
+    format!("quoris-restore:{{{tag}}}:{}", crc64_hex(key)).into_bytes()
+}
+
+fn is_transient(error: &str) -> bool {
+    TRANSIENT.iter().any(|prefix| error.starts_with(prefix))
 }
 
 /// What came of sending a share.
@@ -155,7 +304,7 @@ async fn send(
         Ok(link)
     } else {
         let node = Connection::open_as(&address, login).await;
-        node.map(|node| Link { node, db: 0 })
+        node.map(|node| Link { node, db: 0, databases: BTreeSet::from([0]) })
     };
     let in_vain = |address, undone, problem: Failure| {
         let problem = Some(problem.to_string());
@@ -165,6 +314,27 @@ async fn send(
         Ok(link) => link,
         Err(problem) => return in_vain(address, share, problem),
     };
+    // A pipelined `SELECT` that fails would send the requests after it to the wrong database.
+    for (_, request) in &share {
+        if link.databases.contains(&request.db) {
+            continue;
+        }
+        let error = match link.node.ask(&["SELECT", &request.db.to_string()]).await {
+            Ok(reply) => reply.as_error().map(str::to_owned),
+            Err(problem) => return in_vain(address, share, problem),
+        };
+        if let Some(text) = error {
+            let db = request.db;
+            let problem = Failure::unfinished(format!("{address} refused database {db}: {text}"));
+            return if is_transient(&text) {
+                in_vain(address, share, problem)
+            } else {
+                Err(problem)
+            };
+        }
+        link.databases.insert(request.db);
+        link.db = request.db;
+    }
     let mut bytes = Vec::new();
     // Whether a reply is to a change of the database.
     let mut is_turn = Vec::new();
@@ -187,14 +357,13 @@ async fn send(
     let mut share = share.into_iter();
     for (reply, is_turn) in replies.into_iter().zip(is_turn) {
         let text = reply.as_error();
-        let passes = text.is_some_and(|text| TRANSIENT.iter().any(|code| text.starts_with(code)));
-        if let Some(text) = text.filter(|_| is_turn || !passes) {
+        let request = if is_turn { None } else { share.next() };
+        let tolerated = request.as_ref().and_then(|(_, request)| request.tolerated);
+        let text = text.filter(|text| Some(*text) != tolerated);
+        if let Some(text) = text.filter(|text| is_turn || !is_transient(text)) {
             return Err(Failure::unfinished(format!("{} refused a key: {text}", sent.address)));
         }
-        if is_turn {
-            continue;
-        }
-        let (place, request) = share.next().expect("a reply for each");
+        let Some((place, request)) = request else { continue };
         if let Some(text) = text {
             sent.problem = Some(format!("{}: {text}", sent.address));
             sent.undone.push((place, request));

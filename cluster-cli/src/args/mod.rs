@@ -285,10 +285,13 @@ pub struct Failover {
 
 /// `backup`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Backup {
+    #[command(subcommand)]
+    pub command: Option<BackupCommand>,
     /// A new directory for the files
-    #[arg(value_hint = ValueHint::DirPath)]
-    pub dir: PathBuf,
+    #[arg(required = true, value_hint = ValueHint::DirPath)]
+    pub dir: Option<PathBuf>,
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
@@ -298,15 +301,28 @@ pub struct Backup {
     pub output: Output,
 }
 
-/// `restore`.
+/// The subcommands of `backup`.
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Check the checksums and slot coverage of a backup, and with --until of the archive
+    Verify(VerifyBackup),
+}
+
+/// `backup verify`.
 #[derive(Debug, Args)]
-pub struct Restore {
-    /// The directory of a backup, or an RDB file
-    #[arg(value_name = "DIR|FILE", value_hint = ValueHint::AnyPath)]
-    pub from: PathBuf,
-    /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
-    pub node: Endpoint,
+pub struct VerifyBackup {
+    /// The directory of a backup
+    #[arg(value_hint = ValueHint::DirPath)]
+    pub dir: PathBuf,
+    #[command(flatten)]
+    pub point: PointInTime,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+/// The options of point-in-time recovery.
+#[derive(Debug, Args)]
+pub struct PointInTime {
     /// Go on from the backup to this time (UTC), by the archived log: 15m, 2h, or 2026-01-31T12:30
     #[arg(long, value_name = "TIME", requires = "archive")]
     pub until: Option<Since>,
@@ -316,6 +332,26 @@ pub struct Restore {
     /// The node program, which applies the log; without it, quoris-node beside this one
     #[arg(long, value_hint = ValueHint::FilePath)]
     pub node_binary: Option<PathBuf>,
+}
+
+/// `restore`.
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub struct Restore {
+    /// The directory of a backup, or an RDB file
+    #[arg(value_name = "DIR|FILE", value_hint = ValueHint::AnyPath)]
+    pub from: PathBuf,
+    /// Any node of the cluster
+    #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    pub node: Endpoint,
+    #[command(flatten)]
+    pub point: PointInTime,
+    /// Restore what is there although the backup or archive is incomplete; the exit code is then 5
+    #[arg(long)]
+    pub allow_partial: bool,
+    /// Restore keys and functions only, not users, roles and settings
+    #[arg(long)]
+    pub data_only: bool,
     /// Go ahead although there are keys: those of the same names are overwritten
     #[arg(long)]
     pub replace: bool,

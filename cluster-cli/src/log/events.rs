@@ -53,9 +53,9 @@ pub async fn run(args: &Events) -> Outcome {
 /// The cluster's clock: the tool's own may be another.
 pub async fn now_ms(node: &mut Connection) -> Outcome<u64> {
     let time = node.call(&["TIME"]).await?;
-    let seconds = time.items().first().and_then(|seconds| seconds.text()?.parse::<u64>().ok());
-    let seconds = seconds.ok_or_else(|| Failure::refused("the node's answer to TIME is no time"));
-    Ok(seconds? * 1000)
+    let part = |at: usize| time.items().get(at)?.text()?.parse::<u64>().ok();
+    let ms = part(0).zip(part(1)).map(|(seconds, micros)| seconds * 1000 + micros / 1000);
+    ms.ok_or_else(|| Failure::refused("the node's answer to TIME is no time"))
 }
 
 /// Every node of the cluster, and how far it has told its story.

@@ -8,15 +8,19 @@ use serde_json::json;
 use crate::{
     args::Prune,
     failure::{Failure, Outcome},
-    manifest::Manifest,
     output::say,
+    progress::Progress,
+    restore_plan::VerifiedBackup,
     table::counted,
 };
 
 /// Runs the command.
 pub fn run(args: &Prune) -> Outcome {
     let mut removed = 0;
-    for shard in Manifest::read(&args.backup)?.shards {
+    // The archive may be the only copy of what a damaged backup lacks.
+    let backup = VerifiedBackup::open(&args.backup, &mut Progress::new(true))?;
+    backup.plan().require_complete()?;
+    for shard in backup.manifest.shards {
         let archive = Archive::new(Arc::new(RealDisk), &args.archive, &shard.shard);
         let pruned = archive.prune(shard.index);
         removed += pruned.map_err(|error| Failure::unfinished(error.to_string()))?;

@@ -191,6 +191,19 @@ impl Directive {
         self
     }
 
+    /// Whether backups include the directive: it can be set at run time and is not tied to the hosts,
+    /// network or credentials of one deployment.
+    pub fn is_backed_up(&self) -> bool {
+        const DEPLOYMENT: [&str; 4] =
+            ["tls-", "cluster-announce-", "cluster-node-timeout", "protected-mode"];
+        self.when == When::Running
+            && self.effect == Effect::Applies
+            && !self.sensitive
+            && !self.is_nodes_own
+            && !matches!(self.kind, Kind::Text { .. } | Kind::Words { .. })
+            && !DEPLOYMENT.iter().any(|prefix| self.name.starts_with(prefix))
+    }
+
     /// True if `name` is the directive's name or alias, in either case.
     pub fn is_called(&self, name: &str) -> bool {
         self.names().any(|known| known.eq_ignore_ascii_case(name))

@@ -12,13 +12,14 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_backoff::Backoff;
-use quoris_storage::{Archive, LogError};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use quoris_storage::{Archive, LogError, Watermarks};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
 
 use crate::log::SegmentStore;
 use crate::types::{Raft, RaftId};
@@ -58,21 +59,54 @@ pub struct Archiving {
 }
 
 /// Where it is told. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ArchiveBoard(watch::Sender<Archiving>);
+#[derive(Clone, Debug)]
+pub(crate) struct ArchiveBoard {
+    progress: watch::Sender<Archiving>,
+    /// Entries up to this index are archived without delay.
+    flush_index: watch::Sender<Option<u64>>,
+    wakeup: Arc<Notify>,
+    archive: Archive,
+}
 
 impl ArchiveBoard {
+    pub(crate) fn new(archive: Archive) -> Self {
+        let (progress, flush_index, wakeup) = Default::default();
+        ArchiveBoard { progress, flush_index, wakeup, archive }
+    }
+
+    /// Archives the entries up to `index` now. Returns when they are archived or an attempt has failed.
+    pub(crate) async fn flush(&self, index: Option<u64>) {
+        let failures = self.now().failures;
+        self.flush_index.send_modify(|wanted| *wanted = index.max(*wanted));
+        if self.now().last < index {
+            self.wakeup.notify_one();
+        }
+        // `self` keeps the sender alive.
+        let _ = self.watch().wait_for(|now| now.last >= index || now.failures > failures).await;
+    }
+
+    pub(crate) async fn write_watermarks(
+        &self,
+        offload: Offload,
+        me: RaftId,
+        watermarks: Watermarks,
+    ) -> io::Result<()> {
+        let archive = self.archive.clone();
+        let write = move || archive.write_watermarks(&format!("{me:016x}"), &watermarks);
+        Ok(offload.run(write).await??)
+    }
+
     pub(crate) fn now(&self) -> Archiving {
-        *self.0.borrow()
+        *self.progress.borrow()
     }
 
     /// Tells when there is more.
     pub(crate) fn watch(&self) -> watch::Receiver<Archiving> {
-        self.0.subscribe()
+        self.progress.subscribe()
     }
 
     fn reaches(&self, last: Option<u64>) {
-        self.0.send_if_modified(|now| {
+        self.progress.send_if_modified(|now| {
             let is_more = now.last < last;
             now.last = now.last.max(last);
             is_more
@@ -80,9 +114,9 @@ impl ArchiveBoard {
     }
 
     fn ended(&self, is_failing: bool) {
-        self.0.send_if_modified(|now| {
+        self.progress.send_if_modified(|now| {
             now.failures += u64::from(is_failing);
-            let is_news = now.is_failing != is_failing;
+            let is_news = is_failing || now.is_failing;
             now.is_failing = is_failing;
             is_news
         });
@@ -95,7 +129,6 @@ pub(crate) struct Archiver {
     pub(crate) raft: Raft,
     pub(crate) store: SegmentStore,
     pub(crate) offload: Offload,
-    pub(crate) archive: Archive,
     pub(crate) log_dir: PathBuf,
     pub(crate) segment_bytes: u64,
     pub(crate) options: ArchiveOptions,
@@ -123,7 +156,7 @@ impl Archiver {
                     pause
                 }
             };
-            sleep(pause).await;
+            let _ = timeout(pause, self.board.wakeup.notified()).await;
         }
     }
 
@@ -136,15 +169,18 @@ impl Archiver {
         }
         let since = *behind.get_or_insert_with(Instant::now);
         let patience = self.options.patience * (1 + rank);
+        let flush_index = *self.board.flush_index.borrow();
         let is_due = |last| {
             let enough = self.segment_bytes * u64::from(1 + rank);
-            since.elapsed() >= patience || self.store.bytes_after(last) >= enough
+            last < flush_index
+                || since.elapsed() >= patience
+                || self.store.bytes_after(last) >= enough
         };
         if known.is_some() && !is_due(known) {
             return Ok(());
         }
         let mut last = self.look().await?;
-        if last > known {
+        if last > known && last >= flush_index {
             // Somebody has been there.
             *behind = None;
             return Ok(());
@@ -162,7 +198,7 @@ impl Archiver {
                 );
             }
             let (archive, log_dir, node) =
-                (self.archive.clone(), self.log_dir.clone(), format!("{:016x}", self.me));
+                (self.board.archive.clone(), self.log_dir.clone(), format!("{:016x}", self.me));
             let (first, end) = (stretch.first, stretch.last);
             let added = self.offload.run(move || archive.add(&log_dir, &stretch, &node)).await?;
             match added {
@@ -185,7 +221,7 @@ impl Archiver {
 
     /// How far the archive reaches.
     async fn look(&self) -> io::Result<Option<u64>> {
-        let archive = self.archive.clone();
+        let archive = self.board.archive.clone();
         let segments = self.offload.run(move || archive.segments()).await??;
         let last = segments.iter().map(|segment| segment.last).max();
         self.board.reaches(last);

@@ -51,6 +51,8 @@ pub const RESOURCE_LIMITS: u32 = 7;
 
 /// An operator can set the shard's time back.
 pub const TIME_RESET: u32 = 7;
+/// `RESTORE-CHUNKS` and `quoris.config` exist.
+pub const BACKUP_COMMANDS: u32 = 7;
 
 /// What a client is told that asks for something new too early.
 pub const NOT_YET: CommandError = CommandError::fixed(

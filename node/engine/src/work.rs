@@ -31,10 +31,11 @@ impl Work {
         self.done += units;
     }
 
-    /// Counts bytes that were copied.
+    /// Counts bytes that were copied, up to the end of the step's share. Clients choose the size of an
+    /// element and it cannot be split, so exceeding the share with one is not a fault.
     #[inline]
     pub fn count_bytes(&mut self, bytes: usize) {
-        self.done += bytes / BYTES_PER_UNIT;
+        self.done += (bytes / BYTES_PER_UNIT).min(self.most.saturating_sub(self.done));
     }
 
     /// Whether the step has to end.

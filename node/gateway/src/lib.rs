@@ -30,6 +30,7 @@
 //! How the shard replicates is none of its business: it proposes, and is called back.
 
 mod applying;
+mod archive;
 mod blocking;
 mod claims;
 pub mod commands;

@@ -51,6 +51,7 @@ impl Gateway {
         tasks.spawn_local(defrag::run(Rc::clone(self)));
         tasks.spawn_local(upstream::run(Rc::clone(self)));
         tasks.spawn_local(samples::run(Rc::clone(self)));
+        tasks.spawn_local(crate::archive::run(Rc::clone(self)));
         let gateway = SendWrapper::new(Rc::downgrade(self));
         let is_idle = move || gateway.upgrade().is_none_or(|gateway| gateway.is_idle());
         self.shard.group().hand_over_when(is_idle);

@@ -164,6 +164,7 @@ impl Node {
         let exit = exit.unwrap_or(Exit::Shutdown);
         let timing = self.gateway.cluster().timing();
         if exit == Exit::Shutdown {
+            self.gateway.finish_archive().await;
             // Whether somebody takes over or not, this node stops.
             let cluster = self.gateway.cluster();
             let _ = tokio::time::timeout(timing.handover_timeout(), cluster.hand_over_all()).await;

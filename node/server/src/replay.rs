@@ -1,19 +1,21 @@
-//! `quoris-node --replay BACKUP ARCHIVE UNTIL DIRECTORY`: a shard as it was at a moment of the past.
+//! `quoris-node --replay BACKUP ARCHIVE UNTIL DIRECTORY [shard=ID] [index=N]`: the state of one shard at
+//! a point in time.
 //!
-//! A backup is the state at one entry of the shard's log, and the [archive](quoris_storage::Archive) has
-//! the entries since. Whoever applies them gets what every replica had, to the last bit: the time and
-//! the random numbers that commands see are in the entries. So this is what a node does that starts,
-//! without anything around it, and only up to an entry whose time is later than wanted. What comes of
-//! it is written like a backup, for `cluster-cli restore` to bring into a cluster.
+//! Applies the [archived](quoris_storage::Archive) log to a backup file exactly as a replica would, and
+//! writes the result as a snapshot. The replay stops at the first entry stamped later than `UNTIL`, at
+//! the end of the archive, or at the first missing or damaged entry. It only reports where and why it
+//! stopped: `cluster-cli restore` combines the reports of all shards and decides whether they cover
+//! every slot.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use quoris_engine::effects::Effect;
 use quoris_engine::snapshot::Loader;
 use quoris_engine::{Engine, Interests, Stamp, UnknownCommand};
 use quoris_gateway::host_scripts;
-use quoris_shard::ENGINE_VERSION;
+use quoris_shard::{ENGINE_VERSION, empty_engine};
 use quoris_storage::{
     Archive, Disk, LogItem, LogTail, Record, RecordKind, SnapshotFile, SnapshotMeta, Snapshots, utc,
 };
@@ -22,104 +24,196 @@ use serde::Serialize;
 /// Written at once.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// What is to be done.
+/// How much log after the target time is searched for migrations; bounds the tolerated clock skew.
+const LOOKAHEAD_MS: u64 = 60_000;
+
+/// The arguments of `--replay`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
     /// The file of the shard in a backup.
     pub backup: PathBuf,
     /// `archive-dir`.
     pub archive: PathBuf,
-    /// Entries of later are left out; milliseconds since the Unix epoch.
+    /// Later entries are not applied; milliseconds since the Unix epoch.
     pub until_ms: u64,
-    /// An empty directory for the state.
+    /// An empty directory for the result.
     pub into: PathBuf,
+    /// A shard that is not in the backup. It is replayed from its first entry, and `backup` only
+    /// provides the hash seed of the cluster.
+    pub new_shard: Option<String>,
+    /// Entries after this index are not applied.
+    pub last_index: Option<u64>,
 }
 
-/// What came of it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// The report of a replay, printed as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Replayed {
-    /// The file with the state.
+    /// The snapshot of the resulting state.
     pub file: PathBuf,
-    /// The last entry in it.
+    /// The last applied entry.
     pub index: u64,
-    /// The time of the last batch in it.
+    /// The time of the last applied batch.
     pub time_ms: u64,
-    /// Whether the archive goes on behind it. If not, it may have ended too early.
-    pub is_past: bool,
+    /// The time of the first batch after the target time, if the replay reached one.
+    pub next_ms: Option<u64>,
+    /// The gap or corruption that stopped the replay.
+    pub problem: Option<String>,
+    /// The applied entries that changed the migration state of slots.
+    pub transitions: Vec<Transition>,
+    /// Migration attempts (`<job> <number>`) whose slots the shard staged shortly after the target time.
+    pub staged_later: Vec<String>,
+    /// The last record of users and settings among the applied entries.
+    pub config: Option<Vec<u8>>,
+}
+
+/// The slot states after an entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Transition {
+    /// The index of the entry.
+    pub index: u64,
+    /// The time of the entry.
+    pub time_ms: u64,
+    /// In the format of [`Preamble::slot_states`](quoris_storage::Preamble::slot_states).
+    pub slot_states: String,
 }
 
 impl Replay {
-    /// Reads the words behind `--replay`; none if they are not what is expected.
+    /// Parses the arguments after `--replay`.
     pub(crate) fn parse(words: &[String]) -> Option<Replay> {
-        let [backup, archive, until_ms, into] = words else { return None };
+        let [backup, archive, until_ms, into, options @ ..] = words else { return None };
         let [backup, archive, into] = [backup, archive, into].map(PathBuf::from);
-        Some(Replay { backup, archive, until_ms: until_ms.parse().ok()?, into })
+        let (mut new_shard, mut last_index) = (None, None);
+        for option in options {
+            match option.split_once('=')? {
+                ("shard", id) => new_shard = Some(id.to_owned()),
+                ("index", index) => last_index = Some(index.parse().ok()?),
+                _ => return None,
+            }
+        }
+        let until_ms = until_ms.parse().ok()?;
+        Some(Replay { backup, archive, until_ms, into, new_shard, last_index })
     }
 
-    /// Does it, and keeps the whole state in memory meanwhile.
+    /// Runs the replay, with the whole state of the shard in memory.
     ///
     /// # Errors
-    /// One line that names the file, and says what is missing or damaged.
+    /// If the backup is unreadable or newer than the target time, or the result cannot be written.
+    /// Problems of the archive are reported in [`Replayed::problem`].
     pub fn run(&self, disk: &Arc<dyn Disk>) -> anyhow::Result<Replayed> {
         let backup = SnapshotFile::open(&**disk, &self.backup)?;
-        let mut state = State::load(&backup)?;
-        let (taken_ms, path) = (state.time_ms(), self.backup.display());
+        let mut state = match &self.new_shard {
+            Some(shard) => State::empty(shard, &backup)?,
+            None => State::load(&backup)?,
+        };
         ensure!(
-            taken_ms <= self.until_ms,
-            "{path}: it holds writes of {}, after the time that is wanted: take an older backup",
-            utc::format(taken_ms)
+            state.time_ms() <= self.until_ms,
+            "{}: contains writes of {}, after the requested time: take an older backup",
+            self.backup.display(),
+            utc::format(state.time_ms())
         );
-        let archive = Archive::new(Arc::clone(disk), &self.archive, &backup.meta().group);
-        let is_past = self.apply(&mut state, &archive, disk)?;
-        let file =
-            state.save(&Snapshots::open(Arc::clone(disk), &self.into, &backup.meta().group)?)?;
-        let file = file.path().to_owned();
-        Ok(Replayed { file, index: state.meta.index, time_ms: state.time_ms(), is_past })
+        let archive = Archive::new(Arc::clone(disk), &self.archive, &state.meta.group);
+        let mut report = Replayed::default();
+        let outcome = self.apply(&mut state, &archive, disk, &mut report);
+        if report.next_ms.is_none() {
+            report.problem = outcome.err().map(|error| format!("{error:#}"));
+        }
+        let snapshots = Snapshots::open(Arc::clone(disk), &self.into, &state.meta.group)?;
+        let file = state.save(&snapshots)?.path().to_owned();
+        Ok(Replayed { file, index: state.meta.index, time_ms: state.time_ms(), ..report })
     }
 
-    /// True if there is an entry that is too late.
     fn apply(
         &self,
         state: &mut State,
         archive: &Archive,
         disk: &Arc<dyn Disk>,
-    ) -> anyhow::Result<bool> {
-        let segments = archive.segments()?;
-        let end = segments.iter().map(|segment| segment.last).max();
-        if end <= Some(state.meta.index) {
-            return Ok(false);
-        }
-        let (mut outcome, mut is_past) = (Ok(()), false);
-        let from = state.meta.index + 1;
-        let mut log = LogTail::starting_at(Arc::clone(disk), archive.dir(), from);
+        report: &mut Replayed,
+    ) -> anyhow::Result<()> {
+        let end = archive.segments()?.iter().map(|segment| segment.last).max();
+        let end = end.map(|end| end.min(self.last_index.unwrap_or(u64::MAX)));
+        let Some(end) = end.filter(|end| *end >= state.next_index) else { return Ok(()) };
+        let mut outcome = Ok(());
+        let mut log = LogTail::starting_at(Arc::clone(disk), archive.dir(), state.next_index);
         log.read_while(|item| {
             let LogItem::Record(record) = item else { return true };
-            // Replicas that archived at the same moment may have written some entries twice.
-            if record.index <= state.meta.index {
-                return true;
+            if let Some(next_ms) = report.next_ms {
+                report.staged_later.extend(staged_attempt(&record.payload));
+                return record.stamp.now_ms <= next_ms.saturating_add(LOOKAHEAD_MS);
             }
-            is_past = record.kind == RecordKind::Batch && record.stamp.now_ms > self.until_ms;
-            if !is_past {
-                outcome = state.apply(&record);
+            if self.last_index.is_some_and(|last| record.index > last) {
+                return false;
             }
-            !is_past && outcome.is_ok()
+            outcome = self.step(state, &record, report);
+            outcome.is_ok()
         })?;
-        outcome.with_context(|| archive.dir().display().to_string())?;
-        let reached = state.meta.index;
+        outcome?;
         ensure!(
-            is_past || Some(reached) == end,
-            "{}: the last segment is cut short behind entry {reached}",
-            archive.dir().display()
+            report.next_ms.is_some() || state.next_index > end,
+            "the last segment is truncated before entry {}",
+            state.next_index
         );
-        Ok(is_past)
+        Ok(())
     }
+
+    fn step(
+        &self,
+        state: &mut State,
+        record: &Record,
+        report: &mut Replayed,
+    ) -> anyhow::Result<()> {
+        let Record { index, term, stamp, .. } = *record;
+        let next = state.next_index;
+        let term_fits = match (index + 1).cmp(&next) {
+            std::cmp::Ordering::Less => term <= state.meta.term,
+            std::cmp::Ordering::Equal => term == state.meta.term,
+            std::cmp::Ordering::Greater => term >= state.meta.term,
+        };
+        ensure!(term_fits, "entry {index} (term {term}) belongs to another history of the shard");
+        // Segments overlap if two replicas archived at the same time.
+        if index < next {
+            return Ok(());
+        }
+        // Continuity comes first: an entry after a gap says nothing about the target time.
+        ensure!(index == next, "entries {next} to {} are missing", index - 1);
+        if record.kind == RecordKind::Batch {
+            if stamp.now_ms > self.until_ms {
+                report.next_ms = Some(stamp.now_ms);
+                report.staged_later.extend(staged_attempt(&record.payload));
+                return Ok(());
+            }
+            if state.apply(record)? {
+                let slot_states = state.engine.keyspace().slots().to_text();
+                report.transitions.push(Transition { index, time_ms: stamp.now_ms, slot_states });
+            }
+            if let Some(config) = logged_config(&record.payload) {
+                report.config = Some(config.to_vec());
+            }
+        }
+        (state.meta.index, state.meta.term, state.next_index) = (index, term, index + 1);
+        Ok(())
+    }
+}
+
+/// `<job> <number>` if the payload is `quoris.slots stage <job> <number> ...`.
+fn staged_attempt(payload: &[u8]) -> Option<String> {
+    let count_end = payload.iter().position(|byte| *byte == b'\n')?;
+    let rest = payload[count_end..].strip_prefix(b"\n$12\r\nquoris.slots\r\n$5\r\nstage\r\n")?;
+    let mut words = str::from_utf8(rest).ok()?.lines().skip(1).step_by(2);
+    Some(format!("{} {}", words.next()?, words.next()?))
+}
+
+/// The argument if the payload is `quoris.config <text>`.
+fn logged_config(payload: &[u8]) -> Option<&[u8]> {
+    let rest = payload.strip_prefix(b"*2\r\n$13\r\nquoris.config\r\n")?;
+    rest.splitn(2, |byte| *byte == b'\n').nth(1)?.strip_suffix(b"\r\n")
 }
 
 /// A shard without a node.
 struct State {
     engine: Engine,
-    /// The entry that it has come to.
+    /// The last applied entry.
     meta: SnapshotMeta,
+    next_index: u64,
 }
 
 impl State {
@@ -129,36 +223,35 @@ impl State {
         let path = file.path().display().to_string();
         let mut engine = loader.finish().context(path)?;
         host_scripts(&mut engine);
-        Ok(State { engine, meta: file.meta().clone() })
+        Ok(State { engine, meta: file.meta().clone(), next_index: file.meta().index + 1 })
+    }
+
+    /// A shard before its first entry. `sibling` is a snapshot of any shard of the same cluster.
+    fn empty(shard: &str, sibling: &SnapshotFile) -> anyhow::Result<State> {
+        let mut engine = empty_engine(sibling.preamble()?.hash_seed);
+        host_scripts(&mut engine);
+        let meta =
+            SnapshotMeta { group: shard.to_owned(), index: 0, term: 0, ..sibling.meta().clone() };
+        Ok(State { engine, meta, next_index: 0 })
     }
 
     fn time_ms(&self) -> u64 {
         self.engine.last_stamp().now_ms
     }
 
-    fn apply(&mut self, record: &Record) -> anyhow::Result<()> {
+    /// Applies a batch, and returns whether it changed the state of slots.
+    fn apply(&mut self, record: &Record) -> anyhow::Result<bool> {
         let Record { index, term, stamp, .. } = *record;
-        let next = self.meta.index + 1;
-        ensure!(
-            index == next,
-            "entries {next} to {} are missing: take a backup that has them",
-            index - 1
-        );
-        if record.kind == RecordKind::Batch {
-            let known = stamp.engine_version <= ENGINE_VERSION;
-            ensure!(known, "entry {index} is of a newer release: use its quoris-node");
-            let quoris_storage::Stamp { now_ms, seed, engine_version } = stamp;
-            let stamp = Stamp { now_ms, seed, engine_version };
-            let mut applying = self.engine.begin(stamp, Interests::default());
-            if let Err(UnknownCommand(name)) = applying.run_payload(&record.payload) {
-                bail!(
-                    "entry {index} has a command {name:?} of a newer release: use its quoris-node"
-                );
-            }
-            drop(applying.finish());
+        let known = stamp.engine_version <= ENGINE_VERSION;
+        ensure!(known, "entry {index} is of a newer release: use its quoris-node");
+        let quoris_storage::Stamp { now_ms, seed, engine_version } = stamp;
+        let stamp = Stamp { now_ms, seed, engine_version };
+        self.engine.enter_term(term);
+        let mut applying = self.engine.begin(stamp, Interests::default());
+        if let Err(UnknownCommand(name)) = applying.run_payload(&record.payload) {
+            bail!("entry {index} has a command {name:?} of a newer release: use its quoris-node");
         }
-        (self.meta.index, self.meta.term) = (index, term);
-        Ok(())
+        Ok(applying.finish().list.iter().any(|effect| matches!(effect, Effect::Slots)))
     }
 
     fn save(&mut self, snapshots: &Snapshots) -> anyhow::Result<SnapshotFile> {

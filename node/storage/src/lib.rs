@@ -53,11 +53,11 @@ pub use identity::{DataDir, IdentityError};
 pub use journal::{Journal, JournalError};
 pub use log::{
     Archive, ArchivedSegment, Log, LogError, LogItem, LogOptions, LogTail, Record, RecordKind,
-    Stamp, Stretch,
+    Stamp, Stretch, Watermark, Watermarks,
 };
 pub use lost_writes::{Discarded, LostWrites};
 pub use meta::{Compaction, DiskMeta, Meta, MetaError, open_meta};
 pub use snapshots::{
-    PartialSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
+    PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
 pub use sync::{SyncTicket, Syncer, Unsynced};

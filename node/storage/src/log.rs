@@ -75,6 +75,7 @@ mod recover;
 mod segment;
 mod stretch;
 mod tail;
+mod watermark;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -89,6 +90,7 @@ pub use record::{Record, RecordKind, Stamp};
 pub(crate) use segment::SegmentFile;
 pub use stretch::Stretch;
 pub use tail::{LogItem, LogTail};
+pub use watermark::{Watermark, Watermarks};
 
 use self::cache::Cache;
 use self::index::{Index, Run};

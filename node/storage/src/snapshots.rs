@@ -27,6 +27,7 @@
 
 mod format;
 mod partial;
+mod preamble;
 mod takeover;
 mod writer;
 
@@ -38,6 +39,7 @@ use bytes::Bytes;
 
 use self::format::{CRC64, Layout};
 pub use self::partial::PartialSnapshot;
+pub use self::preamble::Preamble;
 pub use self::writer::SnapshotWriter;
 use crate::disk::{Disk, DiskFile, OpenMode};
 

@@ -75,14 +75,14 @@ fn a_backup_comes_back_in_a_cluster_of_other_shards() {
 }
 
 /// The clock of a cluster, in milliseconds.
-fn now_ms(cluster: &Cluster) -> i64 {
+pub fn now_ms(cluster: &Cluster) -> i64 {
     let reply = ask(cluster.nodes[0].address(), "TIME").expect("it answers");
     let part = |at: usize| text(&reply.as_slice().expect("two numbers")[at]).parse::<i64>();
     part(0).expect("seconds") * 1000 + part(1).expect("microseconds") / 1000
 }
 
 /// As `cluster-cli` wants it.
-fn written(unix_ms: i64) -> String {
+pub fn written(unix_ms: i64) -> String {
     let mut date = Command::new("date");
     let time = format!("@{}.{:03}", unix_ms / 1000, unix_ms % 1000);
     date.args(["-u", "-d", &time, "+%FT%T.%3N"]);

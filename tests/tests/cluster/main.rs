@@ -21,6 +21,7 @@ mod moving;
 mod operate;
 mod power;
 mod readers;
+mod recovery;
 mod redirects;
 mod repair;
 mod secret;

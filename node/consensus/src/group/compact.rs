@@ -75,7 +75,8 @@ pub(super) fn archive(
     else {
         return None;
     };
-    let (archive, board) = (archive.clone()?, ArchiveBoard::default());
+    let archive = archive.clone()?;
+    let board = ArchiveBoard::new(Archive::new(world.disk.clone(), &archive.dir, &options.group.0));
     let reserve =
         Reserve { store: store.clone(), board: board.clone(), bytes_max: archive.backlog_bytes };
     let archiver = Archiver {
@@ -83,7 +84,6 @@ pub(super) fn archive(
         raft: raft.clone(),
         store: store.clone(),
         offload: world.offload,
-        archive: Archive::new(world.disk.clone(), &archive.dir, &options.group.0),
         log_dir: log_dir.clone(),
         segment_bytes: sizes.segment_bytes,
         options: archive,

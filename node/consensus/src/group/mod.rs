@@ -309,6 +309,23 @@ impl GroupHandle {
         self.0.sizes.send_replace(sizes);
     }
 
+    /// Archives all applied entries without waiting for a full segment. Returns when that is done or
+    /// has failed; see [`GroupHandle::archiving`].
+    pub async fn flush_archive(&self) {
+        if let Some(board) = &self.0.archiving {
+            board.flush(self.status().applied.map(|applied| applied.index)).await;
+        }
+    }
+
+    /// Replaces this member's watermarks in the archive, if there is one.
+    ///
+    /// # Errors
+    /// The I/O error of the archive.
+    pub async fn write_watermarks(&self, watermarks: quoris_storage::Watermarks) -> io::Result<()> {
+        let Some(board) = &self.0.archiving else { return Ok(()) };
+        board.write_watermarks(self.0.offload, self.0.me, watermarks).await
+    }
+
     /// Changes what "written" means, from the next entry on. The topology
     /// group's entries are always synced.
     ///

@@ -11,7 +11,7 @@ use crate::error::{CommandError, Result, SYNTAX};
 use crate::settings::Settings;
 use crate::spec::{Flags, Group, Spec, block, string};
 
-pub(super) const COMMANDS: &[Command] = &[SETTING];
+pub(super) const COMMANDS: &[Command] = &[SETTING, CONFIG];
 
 /// QUORIS.SETTING name value [name value ...]
 const SETTING: Command = Command {
@@ -19,6 +19,20 @@ const SETTING: Command = Command {
         .args(&[block("setting", &[string("name"), string("value")]).multiple()])
         .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
     run: Run::Write(setting),
+};
+
+/// QUORIS.CONFIG text
+///
+/// Changes nothing. It carries the users and settings of the cluster into the archived log, where
+/// point-in-time recovery reads them.
+const CONFIG: Command = Command {
+    spec: Spec::new("quoris.config", Group::Server, "0.1.0", "Records users and settings.")
+        .args(&[string("text")])
+        .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
+    run: Run::Write(|_, _, reply| {
+        reply.ok();
+        Ok(())
+    }),
 };
 
 const DATABASES_IN_USE: CommandError =

@@ -273,7 +273,7 @@ impl SlotStates {
 
     /// The states as a text, for snapshots and digests: a line for each group; empty if no slot ever
     /// moved.
-    pub(crate) fn to_text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = String::new();
         for (state, attempt, slots) in self.groups() {
             let _ = writeln!(text, "{} {attempt} {slots}", state.name());

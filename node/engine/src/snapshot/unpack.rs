@@ -11,7 +11,7 @@ use crate::slot::Slot;
 use crate::slots::{SlotSet, SlotState, SlotStates};
 
 /// Turns an RDB file of any server, in pieces, into requests: `SELECT` where the database changes,
-/// `RESTORE` for each key, `FUNCTION LOAD` for each library. Made twice, they do no harm.
+/// `RESTORE` (and `BLESS`) for each key, `FUNCTION LOAD` for each library. Made twice, they do no harm.
 #[derive(Debug)]
 pub struct Unpacker {
     /// What could not be read yet because its end has not arrived.
@@ -30,6 +30,8 @@ pub struct Unpacker {
     is_complete: bool,
     skipped: Skipped,
     stream_db: u16,
+    /// Requests that the last record produced in addition to its first one.
+    extra_requests: usize,
 }
 
 impl Default for Unpacker {
@@ -49,6 +51,7 @@ impl Default for Unpacker {
             is_complete: false,
             skipped: Skipped::default(),
             stream_db: 0,
+            extra_requests: 0,
         }
     }
 }
@@ -97,7 +100,7 @@ impl Unpacker {
         while !self.is_complete {
             let mut input = Input::new(&rest[read..]);
             match self.next(&mut input, requests) {
-                Ok(made) => count += usize::from(made),
+                Ok(made) => count += usize::from(made) + core::mem::take(&mut self.extra_requests),
                 Err(RdbError::Truncated) => break,
                 Err(error) => return Err(error),
             }
@@ -159,6 +162,11 @@ impl Unpacker {
                 let at_ms = itoa::Buffer::new().format(at_ms).as_bytes().to_vec();
                 let words = [&b"RESTORE"[..], &key, &at_ms, &payload, b"REPLACE", b"ABSTTL"];
                 encode_command(requests, words.into_iter());
+                if head.blessed {
+                    let words = [&b"BLESS"[..], b"SET", &key, b"NO-EVICT"];
+                    encode_command(requests, words.into_iter());
+                    self.extra_requests = 1;
+                }
                 *input = after;
             }
             Record::ModuleData(name) => {

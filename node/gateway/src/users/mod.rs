@@ -91,6 +91,11 @@ impl Users {
         self.in_force.borrow()
     }
 
+    /// The version of the cluster's user record that is in force; 0 if there is none.
+    pub(crate) fn version(&self) -> u64 {
+        self.record.borrow().version
+    }
+
     /// Whether somebody has said anything about users, beside a password for the default one.
     pub(crate) fn are_told(&self, config: &Config) -> bool {
         self.record.borrow().version > 0 || !config.users().is_empty()

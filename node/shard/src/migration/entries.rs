@@ -101,6 +101,13 @@ impl Shard {
         self.put(change(say, attempt, slots)).await
     }
 
+    /// Records the users and settings of the cluster in the log, for point-in-time recovery. Returns
+    /// whether the entry is known to be committed.
+    pub async fn log_cluster_config(&self, text: &[u8]) -> bool {
+        self.engine_version() >= quoris_engine::version::BACKUP_COMMANDS
+            && self.put(encoded([b"quoris.config", text].into_iter())).await == Fate::Done
+    }
+
     /// Puts an entry into the shard's log, and waits until it is known what has become of it.
     pub(crate) async fn put(&self, payload: Bytes) -> Fate {
         let (sender, fate) = oneshot::channel();

@@ -5,6 +5,7 @@
 //! ```text
 //! <first index, 20 digits>-<last index, 10 or more>.aof   a segment
 //! manifest.txt                                            a line about each, for people
+//! watermark-<node>.txt                                    see [`Watermarks`]
 //! <node>.tmp                                              one that a node is writing
 //! ```
 //!
@@ -25,6 +26,7 @@ use super::record::{self, Head, Record, RecordKind};
 use super::segment::{HEADER_BYTES, Header, Name, name, parse_name};
 use super::stretch::Stretch;
 use super::tail::{LogItem, LogTail};
+use super::watermark::Watermarks;
 use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
 use crate::frame::Place;
 use crate::{read_file, utc};
@@ -33,6 +35,7 @@ use crate::{read_file, utc};
 const PIECE_BYTES: usize = 1 << 20;
 
 const MANIFEST: &str = "manifest.txt";
+const WATERMARK_PREFIX: &str = "watermark-";
 
 const TITLE: &str = "\
 # Archived log of one shard. `cluster-cli restore --until` needs the segments, not this page.
@@ -41,7 +44,9 @@ const TITLE: &str = "\
 
 /// Whether a file of that name may lie beside archived segments.
 pub(super) fn is_beside(name: &str) -> bool {
-    name == MANIFEST || Path::new(name).extension().is_some_and(|it| it == "tmp")
+    name == MANIFEST
+        || name.starts_with(WATERMARK_PREFIX)
+        || Path::new(name).extension().is_some_and(|it| it == "tmp")
 }
 
 /// A segment in an archive.
@@ -120,6 +125,31 @@ impl Archive {
         publish().map_err(LogError::io("rename the segment", &path))?;
         self.remove_doubles()?;
         self.note(&line)
+    }
+
+    /// Atomically replaces the watermarks of `node`.
+    ///
+    /// # Errors
+    /// [`LogError::Io`], also if the directory of all shards is missing.
+    pub fn write_watermarks(&self, node: &str, watermarks: &Watermarks) -> Result<(), LogError> {
+        let path = self.dir.join(format!("{WATERMARK_PREFIX}{node}.txt"));
+        let write = || {
+            if !self.disk.exists(&self.dir)? {
+                // A missing parent may be a volume that is not mounted, and must not be created.
+                self.disk.list(crate::disk::parent(&self.dir))?;
+                self.disk.create_dir_all(&self.dir)?;
+            }
+            replace_file(&*self.disk, &path, watermarks.encode().as_bytes())
+        };
+        write().map_err(LogError::io("write the watermarks", &path))
+    }
+
+    /// The watermarks of all nodes. Unreadable files are skipped: they prove nothing.
+    pub fn watermarks(&self) -> Vec<Watermarks> {
+        let names = self.disk.list(&self.dir).unwrap_or_default();
+        let names = names.iter().filter(|name| name.starts_with(WATERMARK_PREFIX));
+        let files = names.filter_map(|name| read_file(&*self.disk, &self.dir.join(name)).ok());
+        files.filter_map(|bytes| Watermarks::decode(&bytes)).collect()
     }
 
     /// Removes segments that hold nothing after `index`, and returns how many there were.

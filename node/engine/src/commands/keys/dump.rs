@@ -1,5 +1,7 @@
 //! Values as bytes that another server can load.
 
+use alloc::vec::Vec;
+
 use quoris_resp::Writer;
 
 use crate::command::{Args, Command, Run};
@@ -8,10 +10,11 @@ use crate::context::{Expiry, ReadCx, WriteCx};
 use crate::effects::EventClass;
 use crate::error::{CommandError, OUT_OF_MEMORY, Result, SYNTAX};
 use crate::growth::Growth;
-use crate::keyspace::{Rebuild, Value};
+use crate::keyspace::{Key, Rebuild, Value};
 use crate::rdb::{self, RdbError};
 use crate::spec::{Categories, Flags, Group, KeyAccess, Spec, integer, key, string, token};
-use crate::version::RESOURCE_LIMITS;
+use crate::types::Hash;
+use crate::version::{BACKUP_COMMANDS, NOT_YET, RESOURCE_LIMITS};
 
 /// DUMP key
 pub(super) const DUMP: Command = Command {
@@ -56,6 +59,33 @@ pub(super) const RESTORE_ASKING: Command = Command {
     run: Run::Write(restore),
 };
 
+/// RESTORE-CHUNKS key ttl chunks-key [REPLACE] [ABSTTL]
+///
+/// `RESTORE` for a payload that does not fit into one request. The client first stores the payload in
+/// the hash `chunks-key`, in the fields `0`, `1`, ... The hash is deleted on success. Because it is an
+/// ordinary key of the same slot, an upload survives failover and slot migration.
+pub(super) const RESTORE_CHUNKS: Command = Command {
+    spec: Spec::new(
+        "restore-chunks",
+        Group::Generic,
+        "0.1.0",
+        "Creates a key from a DUMP payload stored in a hash.",
+    )
+    .args(&[
+        key("key").access(KeyAccess::OVERWRITE),
+        integer("ttl"),
+        key("chunks-key").access(KeyAccess::TAKE),
+        token("replace", "REPLACE").optional(),
+        token("absttl", "ABSTTL").optional(),
+    ])
+    .differs("Not in Redis: `cluster-cli restore` and `import` use it for large values.")
+    .categories(Categories::DANGEROUS)
+    .revision(BACKUP_COMMANDS)
+    .complexity("O(N) where N is the size of the payload."),
+    run: Run::Write(restore_chunks),
+};
+
+const MISSING_CHUNKS: CommandError = CommandError::fixed("ERR chunks of the payload are missing");
 const BUSY: CommandError = CommandError::fixed("BUSYKEY Target key name already exists.");
 const INVALID_TTL: CommandError = CommandError::fixed("ERR Invalid TTL value, must be >= 0");
 const INVALID_IDLETIME: CommandError =
@@ -114,8 +144,39 @@ fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         return Err(BUSY);
     }
     let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
+    let loaded = decode(cx, args.get(3))?;
+    store(cx, &key, loaded, ttl, &options);
+    reply.ok();
+    Ok(())
+}
+
+fn restore_chunks(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
+    if !cx.knows(BACKUP_COMMANDS) {
+        return Err(NOT_YET);
+    }
+    let options = Options::parse(&args)?;
+    let (key, chunks_key) = (cx.key(&args, 1), cx.key(&args, 3));
+    if !options.replace && cx.entry(&key).is_some() {
+        return Err(BUSY);
+    }
+    let ttl = u64::try_from(parse_integer(args.get(2))?).map_err(|_| INVALID_TTL)?;
+    let chunks = cx.get::<Hash>(&chunks_key)?.ok_or(MISSING_CHUNKS)?.at(cx.now_ms());
+    let mut payload = Vec::new();
+    for number in 0..chunks.len() {
+        let chunk = chunks.get(itoa::Buffer::new().format(number).as_bytes());
+        chunk.ok_or(MISSING_CHUNKS)?.with_bytes(|bytes| payload.extend_from_slice(bytes));
+    }
+    let loaded = decode(cx, &payload)?;
+    cx.remove(&chunks_key);
+    cx.changed(&chunks_key, EventClass::Generic, "del");
+    store(cx, &key, loaded, ttl, &options);
+    reply.ok();
+    Ok(())
+}
+
+fn decode(cx: &mut WriteCx<'_>, payload: &[u8]) -> Result<rdb::Loaded> {
     let rebuild = Rebuild::new(cx.hasher());
-    let loaded = rdb::restore(args.get(3), &rebuild, cx.budget());
+    let loaded = rdb::restore(payload, &rebuild, cx.budget());
     let (loaded, expanded) = loaded.map_err(|error| match error {
         RdbError::TooLarge => OUT_OF_MEMORY,
         RdbError::Version(_) | RdbError::Checksum => FOREIGN,
@@ -126,21 +187,23 @@ fn restore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         return Err(BAD_DATA);
     }
     cx.charge(expanded)?;
+    Ok(loaded)
+}
+
+fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, loaded: rdb::Loaded, ttl: u64, options: &Options) {
     let expiry = match (ttl, options.absolute) {
         (0, _) => Expiry::Clear,
         (at_ms, true) => Expiry::At(at_ms),
         (ttl, false) => Expiry::At((cx.stamp_ms() + ttl).min(i64::MAX as u64)),
     };
-    reply.ok();
     if matches!(expiry, Expiry::At(at_ms) if at_ms <= cx.now_ms()) {
-        if cx.remove(&key) {
-            cx.changed(&key, EventClass::Generic, "del");
+        if cx.remove(key) {
+            cx.changed(key, EventClass::Generic, "del");
         }
-        return Ok(());
+        return;
     }
-    cx.put_anew(&key, loaded.value, expiry);
-    cx.mark_raw(&key, loaded.raw);
-    cx.mark_used(&key, options.idle_seconds, options.frequency);
-    cx.changed(&key, EventClass::Generic, "restore");
-    Ok(())
+    cx.put_anew(key, loaded.value, expiry);
+    cx.mark_raw(key, loaded.raw);
+    cx.mark_used(key, options.idle_seconds, options.frequency);
+    cx.changed(key, EventClass::Generic, "restore");
 }

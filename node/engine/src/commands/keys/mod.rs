@@ -48,6 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[
     rename::RENAMENX,
     dump::RESTORE,
     dump::RESTORE_ASKING,
+    dump::RESTORE_CHUNKS,
     walk::SCAN,
     sort::SORT,
     sort::SORT_RO,

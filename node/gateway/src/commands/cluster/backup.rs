@@ -30,6 +30,8 @@ const LOOK: Duration = Duration::from_millis(5);
 
 const BEHIND: CommandError =
     CommandError::fixed("TRYAGAIN This node is too far behind its leader for a backup");
+const NOT_LEADER: CommandError =
+    CommandError::fixed("TRYAGAIN This node is not the confirmed leader of its shard");
 const FAILED: CommandError =
     CommandError::fixed("ERR The snapshot could not be written, see the node's log");
 const NONE: CommandError =
@@ -53,6 +55,14 @@ pub(super) const BACKUP: NodeCommand = NodeCommand::new(
     begin,
 );
 
+/// CLUSTER BACKUPINFO
+pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
+    admin("backupinfo", "7.2.0", "Returns the leader's log offset, and the users and settings.")
+        .differs("Not in Redis: `cluster-cli backup` sends it.")
+        .complexity("O(N) where N is the number of users"),
+    info,
+);
+
 /// CLUSTER BACKUPDATA position
 pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
     admin("backupdata", "7.2.0", "Returns a piece of the snapshot that CLUSTER BACKUP has taken.")
@@ -74,6 +84,24 @@ pub(super) const UNPACK: NodeCommand = NodeCommand::new(
 fn number(word: &[u8]) -> Result<u64> {
     let number = parse_i64(word).and_then(|number| u64::try_from(number).ok());
     number.ok_or(error::OUT_OF_RANGE)
+}
+
+/// A snapshot at the returned offset contains every write that was acknowledged before this command.
+fn info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    cluster(cx)?;
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
+    Ok(Outcome::Later(Box::pin(async move {
+        let index = gateway.read_index().await.ok_or(NOT_LEADER)?;
+        let config = gateway.cluster_config();
+        gateway.reply(&session, |reply| {
+            reply.map(2);
+            reply.bulk(b"offset");
+            reply.integer(index as i64 + 1);
+            reply.bulk(b"config");
+            reply.bulk(&config);
+        });
+        Ok(())
+    })))
 }
 
 fn begin(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {

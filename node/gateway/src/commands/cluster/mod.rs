@@ -42,7 +42,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 48 = [
+subcommands!(SUBCOMMANDS: 49 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -68,6 +68,7 @@ subcommands!(SUBCOMMANDS: 48 = [
     form::SAVECONFIG,
     backup::BACKUP,
     backup::BACKUPDATA,
+    backup::BACKUPINFO,
     backup::UNPACK,
     membership::INVITE,
     membership::MEET,
@@ -126,6 +127,8 @@ const HELP_LINES: &[&str] = &[
     "    Sent by cluster-cli backup, as is BACKUPDATA.",
     "BACKUPDATA <position>",
     "    Return the next bytes of that snapshot.",
+    "BACKUPINFO",
+    "    On a leader, return the <offset> for BACKUP, and the users and settings.",
     "CANCELSLOTMIGRATIONS",
     "    Cancel all migrations that are not decided.",
     "CLAIM <cluster-id>",

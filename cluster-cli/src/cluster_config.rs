@@ -1,0 +1,289 @@
+//! The users, roles and settings in a backup, and how they are restored.
+//!
+//! Nodes produce the text that is parsed here (`CLUSTER BACKUPINFO`):
+//!
+//! ```text
+//! version <version of the user record>
+//! setting <directive> <value>
+//! role <name> <rules>
+//! user <name> <rules>
+//! ```
+//!
+//! A restore never locks the operator out, never removes the password of the `default` user, and does
+//! not override a setting that was chosen for the target. Each item that it leaves alone is reported.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quoris_config::{Config, table::lookup};
+use quoris_resp::Reply;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    endpoint::Endpoint,
+    failure::{Failure, Outcome},
+    output::tell,
+    survey::{Survey, number},
+    view::Role,
+    wire::{Connection, Read as _},
+    writer::{Request, Writer},
+};
+
+/// How long a node may refuse a setting, for example during an election.
+const SETTING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// `ACL SETROLE` has no `reset` rule.
+const RESET_ROLE: &[u8] = b"clearselectors resetkeys resetchannels -@all";
+
+/// Rules by name. Both may contain bytes that are not UTF-8.
+type Rules = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The cluster-wide state that is not part of any shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterConfig {
+    version: u64,
+    /// Directives that differ from their defaults.
+    pub settings: BTreeMap<String, String>,
+    /// The roles.
+    pub roles: Rules,
+    /// The users, with password hashes.
+    pub users: Rules,
+}
+
+impl ClusterConfig {
+    /// Returns `None` if the text is malformed.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let mut config = Self::default();
+        for line in text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            let mut words = line.splitn(3, |byte| *byte == b' ');
+            let (kind, name) = (words.next()?, words.next()?.to_vec());
+            let rest = words.next().unwrap_or_default().to_vec();
+            match kind {
+                b"version" => config.version = str::from_utf8(&name).ok()?.parse().ok()?,
+                b"setting" => {
+                    let (name, value) = (String::from_utf8(name), String::from_utf8(rest));
+                    config.settings.insert(name.ok()?, value.ok()?);
+                }
+                b"role" => _ = config.roles.insert(name, rest),
+                b"user" => _ = config.users.insert(name, rest),
+                _ => return None,
+            }
+        }
+        Some(config)
+    }
+
+    /// The inverse of [`ClusterConfig::parse`].
+    pub fn encode(&self) -> Vec<u8> {
+        let mut text = format!("version {}\n", self.version).into_bytes();
+        let mut line = |kind: &str, name: &[u8], rest: &[u8]| {
+            text.extend([kind.as_bytes(), name, rest].join(&b' '));
+            text.push(b'\n');
+        };
+        for (name, value) in &self.settings {
+            line("setting", name.as_bytes(), value.as_bytes());
+        }
+        self.roles.iter().for_each(|(name, rules)| line("role", name, rules));
+        self.users.iter().for_each(|(name, rules)| line("user", name, rules));
+        text
+    }
+
+    /// Combines what the leaders of several shards reported: the newest users, and each setting from the
+    /// first shard that has it. A shard that was added later may still have the defaults.
+    pub fn merge(configs: impl IntoIterator<Item = Self>) -> Option<Self> {
+        configs.into_iter().reduce(|mut first, mut next| {
+            let mut settings = std::mem::take(&mut next.settings);
+            settings.append(&mut first.settings);
+            let (mut newer, older) =
+                if next.version > first.version { (next, first) } else { (first, next) };
+            if newer.version == older.version {
+                // The difference comes from the configuration files of the nodes.
+                newer.roles = older.roles.into_iter().chain(newer.roles).collect();
+                newer.users = older.users.into_iter().chain(newer.users).collect();
+            }
+            Self { settings, ..newer }
+        })
+    }
+
+    /// Decides which users and roles to restore, without changing anything.
+    pub async fn acl_changes(&self, node: &mut Connection) -> Outcome<AclChanges> {
+        let hint = |failure: Failure| {
+            Failure::new(failure.code, format!("{failure}; --data-only skips users and settings"))
+        };
+        let me = node.call(&["ACL", "WHOAMI"]).await.map_err(hint)?;
+        let list = node.call(&["ACL", "LIST"]).await.map_err(hint)?;
+        let lines: Vec<&[u8]> = list.items().iter().filter_map(Reply::as_bytes).collect();
+        let current = Self::parse(&lines.join(&b'\n')).unwrap_or_default();
+        Ok(self.diff(&current, me.as_bytes().unwrap_or_default()))
+    }
+
+    fn diff(&self, current: &Self, me: &[u8]) -> AclChanges {
+        let has =
+            |rules: &[u8], rule: &[u8]| rules.split(|byte| *byte == b' ').any(|it| it == rule);
+        let is_open = |rules: &[u8]| has(rules, b"on") && has(rules, b"nopass");
+        let command = |verb: &[u8], name: &[u8], reset: &[u8], rules: &[u8]| {
+            let rules = [reset, rules].into_iter().flat_map(|it| it.split(|byte| *byte == b' '));
+            [b"ACL", verb, name].into_iter().chain(rules).map(<[u8]>::to_vec).collect()
+        };
+        let (mut changes, mut own) = (AclChanges::default(), None);
+        for (name, rules) in &self.roles {
+            if current.roles.get(name) != Some(rules) {
+                changes.commands.push(command(b"SETROLE", name, RESET_ROLE, rules));
+            }
+        }
+        for (name, rules) in &self.users {
+            let old = current.users.get(name);
+            let is_protected = old.is_some_and(|old| !is_open(old));
+            let kept = |why| format!("user {} was not restored: {why}", name.escape_ascii());
+            if old == Some(rules) {
+                continue;
+            }
+            if is_protected && name == me {
+                changes.notes.push(kept("this command is logged in with the target's credentials"));
+            } else if is_protected && name == b"default" && is_open(rules) {
+                changes.notes.push(kept("that would remove its password"));
+            } else if name == me {
+                own = Some(command(b"SETUSER", name, b"reset", rules));
+            } else {
+                changes.commands.push(command(b"SETUSER", name, b"reset", rules));
+            }
+        }
+        // Last, because it can end this tool's access.
+        changes.commands.extend(own);
+        changes
+    }
+
+    /// Sets the settings on all running nodes, and returns how many were changed.
+    pub async fn restore_settings(&self, target: &mut Writer) -> Outcome<usize> {
+        let mut changed = 0;
+        for (name, value) in &self.settings {
+            if !lookup(name).is_some_and(quoris_config::Directive::is_backed_up) {
+                tell(format_args!("setting {name} was not restored: this release cannot set it"));
+                continue;
+            }
+            let deadline = Instant::now() + SETTING_TIMEOUT;
+            let (mut is_changed, mut backoff) = (false, crate::retry::backoff());
+            changed += loop {
+                match restore_setting(name, value, target, &mut is_changed).await {
+                    Ok(()) => break usize::from(is_changed),
+                    Err(failure) if Instant::now() >= deadline => {
+                        return Err(Failure::unfinished(format!(
+                            "the keys are restored, but setting {name} is not: {failure}"
+                        )));
+                    }
+                    Err(_) => sleep(backoff.next_delay()).await,
+                }
+            };
+        }
+        Ok(changed)
+    }
+}
+
+/// The `ACL` commands of a restore.
+#[derive(Debug, Default)]
+pub struct AclChanges {
+    commands: Vec<Vec<Vec<u8>>>,
+    notes: Vec<String>,
+}
+
+impl AclChanges {
+    /// Runs the commands in order, and returns how many there were.
+    pub async fn apply(self, target: &mut Writer) -> Outcome<usize> {
+        self.notes.iter().for_each(tell);
+        for command in &self.commands {
+            let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+            target.deliver(vec![Request::of_any(0, &words)]).await.map_err(|failure| {
+                Failure::unfinished(format!(
+                    "the keys are restored, but not all users and roles, starting with {}: {failure}",
+                    words[2].escape_ascii()
+                ))
+            })?;
+        }
+        Ok(self.commands.len())
+    }
+}
+
+/// Sets `is_changed` if any node is changed.
+async fn restore_setting(
+    name: &str,
+    value: &str,
+    target: &mut Writer,
+    is_changed: &mut bool,
+) -> Outcome {
+    let survey = target.survey().await?;
+    let mut members: Vec<_> = survey.view.members().collect();
+    members.retain(|member| survey.report(&member.id).is_some());
+    // Followers accept a replicated setting only after their leader has it.
+    members.sort_by_key(|member| member.role != Role::Leader);
+    let default = Config::default().print(name);
+    let mut outdated = Vec::new();
+    for member in members {
+        let endpoint: Endpoint = member.endpoint();
+        let mut node = target.connect_to(&endpoint).await?;
+        let current = node.call(&["CONFIG", "GET", name]).await?.field(name).and_then(Reply::text);
+        if current.as_deref() == Some(value) {
+            continue;
+        }
+        if current != default {
+            let current = current.unwrap_or_default();
+            tell(format_args!("setting {name} {value} was not restored: {endpoint} has {current}"));
+            return Ok(());
+        }
+        outdated.push(node);
+    }
+    if name == "maxmemory"
+        && !outdated.is_empty()
+        && value.parse().is_ok_and(|max| exceeds(&survey, max))
+    {
+        tell(format_args!("setting {name} {value} was not restored: the data does not fit"));
+        return Ok(());
+    }
+    for node in &mut outdated {
+        node.call(&["CONFIG", "SET", name, value]).await?;
+        *is_changed = true;
+    }
+    Ok(())
+}
+
+/// Whether the data of any node takes more than `maxmemory` bytes.
+fn exceeds(survey: &Survey, maxmemory: u64) -> bool {
+    survey.reports().any(|report| {
+        let uncounted = number(&report.general, "mem_not_counted_for_evict").unwrap_or(0);
+        report.memory_bytes.saturating_sub(uncounted) > maxmemory
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(text: &str) -> ClusterConfig {
+        ClusterConfig::parse(text.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn merging_takes_the_newest_users_and_all_settings() {
+        let first = config("version 1\nsetting hz 5\nuser old on\n");
+        let second = config("version 2\nsetting hz 7\nsetting timeout 9\nuser new on\n");
+        let merged = ClusterConfig::merge([first, second]).unwrap().encode();
+        assert_eq!(merged, b"version 2\nsetting hz 5\nsetting timeout 9\nuser new on\n");
+    }
+
+    #[test]
+    fn a_restore_neither_locks_the_operator_out_nor_opens_the_target() {
+        for (backup, target, me, expected) in [
+            ("user default on #a\nuser z on", "user default on nopass", "default", "z default"),
+            ("user default on #a\nuser z on", "user default on #b", "default", "z"),
+            ("user default on nopass", "user default on #b\nuser ops on #c", "ops", ""),
+            (
+                "user default on #a\nuser ops on #d",
+                "user default on #b\nuser ops on #c",
+                "ops",
+                "default",
+            ),
+            ("user default on nopass", "user default on nopass", "default", ""),
+        ] {
+            let changes = config(backup).diff(&config(target), me.as_bytes());
+            let names: Vec<&[u8]> = changes.commands.iter().map(|words| &words[2][..]).collect();
+            assert_eq!(names.join(&b' '), expected.as_bytes(), "{backup} onto {target}");
+        }
+    }
+}

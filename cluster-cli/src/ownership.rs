@@ -1,0 +1,226 @@
+//! Decides from which shard's state each slot is restored, and proves that the choice is current.
+//!
+//! Shards have no common log position, and the topology can change while they are read. The only
+//! evidence used here is therefore the migration state that each shard's own log gives a slot:
+//!
+//! - A shard that *serves* a slot is its only owner at that position. If the shard is known to be
+//!   complete up to the target time, its state of the slot is current.
+//! - During a handover no shard serves the slot. The state that the source *sealed* is current if the
+//!   target of the same attempt is complete and has not served the slot yet.
+//!
+//! Any other slot is uncovered. A slot that has never moved has no migration state in any log; it
+//! belongs to the shard that the topology named before the snapshots were taken.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use crate::view::{SLOT_COUNT, SlotRange};
+
+/// One attempt of a migration job: `<job> <number>`.
+type Attempt = Rc<str>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum State {
+    Absent,
+    /// Served since this time; 0 if it already was in the backup.
+    Served(u64),
+    Sealed(Attempt),
+    /// Dropped or staged again after it was sealed. `index` is the last entry with the sealed data.
+    HandedOver {
+        attempt: Attempt,
+        index: u64,
+    },
+}
+
+/// The migration states of one shard, from its backup or first entry up to `index`.
+#[derive(Clone, Debug)]
+pub struct History {
+    slots: Vec<State>,
+    /// Attempts of which this shard is the target.
+    staged: BTreeSet<Attempt>,
+    /// Attempts that ended with this shard serving the slots.
+    served: BTreeSet<Attempt>,
+    /// All attempts that this shard took part in.
+    attempts: BTreeSet<Attempt>,
+    /// The last known log index.
+    pub index: u64,
+    /// Whether `index` includes every write that the shard acknowledged up to the target time.
+    pub is_complete: bool,
+}
+
+/// Where a slot is restored from: a position in the list of histories, and a log index of that shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Source {
+    /// The position of the history.
+    pub shard: usize,
+    /// The last log entry to apply.
+    pub index: u64,
+}
+
+impl History {
+    /// A complete history of a shard that serves `slots` unless a migration state says otherwise.
+    pub fn new(slots: &[SlotRange], index: u64) -> Self {
+        let mut states = vec![State::Absent; SLOT_COUNT];
+        for (first, last) in slots {
+            states[usize::from(*first)..=usize::from(*last)].fill(State::Served(0));
+        }
+        let (staged, served, attempts) = Default::default();
+        History { slots: states, staged, served, attempts, index, is_complete: true }
+    }
+
+    /// Records the migration states after the entry `index`, given as lines of
+    /// `<state> <job> <attempt> <slot ranges>`. Returns `None` if the text is malformed.
+    pub fn update(&mut self, index: u64, time_ms: u64, states: &str) -> Option<()> {
+        for line in states.lines() {
+            let mut words = line.split(' ');
+            let name = words.next()?;
+            let attempt: Attempt = format!("{} {}", words.next()?, words.next()?).into();
+            match name {
+                "served" => _ = self.served.insert(attempt.clone()),
+                "staged" => _ = self.staged.insert(attempt.clone()),
+                "sealed" | "dropped" => {}
+                _ => return None,
+            }
+            for range in words {
+                let (first, last) = range.split_once('-').unwrap_or((range, range));
+                let (first, last): (usize, usize) = (first.parse().ok()?, last.parse().ok()?);
+                for slot in self.slots.get_mut(first..=last)? {
+                    *slot = match (name, &*slot) {
+                        ("served", State::Served(_))
+                        | ("staged" | "dropped", State::HandedOver { .. }) => continue,
+                        ("served", _) => State::Served(time_ms),
+                        ("sealed", _) => State::Sealed(attempt.clone()),
+                        (_, State::Sealed(attempt)) => {
+                            let index = index.checked_sub(1)?;
+                            State::HandedOver { attempt: attempt.clone(), index }
+                        }
+                        _ => State::Absent,
+                    };
+                }
+            }
+            self.attempts.insert(attempt);
+        }
+        self.index = index;
+        Some(())
+    }
+
+    /// Records that the shard becomes the target of `attempt` after the target time.
+    pub fn stages_later(&mut self, attempt: &str) {
+        self.staged.insert(attempt.into());
+        self.attempts.insert(attempt.into());
+    }
+
+    /// Whether both shards took part in one migration, which shows that they are of one cluster.
+    pub fn shares_migration_with(&self, other: &History) -> bool {
+        !self.attempts.is_disjoint(&other.attempts)
+    }
+
+    /// Whether the shard serves the slot at `index`.
+    pub fn serves(&self, slot: usize) -> bool {
+        matches!(self.slots[slot], State::Served(_))
+    }
+
+    /// Whether the shard has the slot's data at `index`.
+    pub fn holds(&self, slot: usize) -> bool {
+        matches!(self.slots[slot], State::Served(_) | State::Sealed(_))
+    }
+}
+
+/// The provably current source of each slot, or `None` if the slot is uncovered.
+pub fn resolve(histories: &[History]) -> Vec<Option<Source>> {
+    (0..SLOT_COUNT)
+        .map(|slot| serving(histories, slot, true).or_else(|| in_handover(histories, slot)))
+        .collect()
+}
+
+/// The most recent copy of an uncovered slot, if there is any.
+pub fn best_effort(histories: &[History], slot: usize) -> Option<Source> {
+    let frozen = || (0..histories.len()).find_map(|shard| sealed(histories, shard, slot));
+    serving(histories, slot, false).or_else(|| frozen().map(|(_, source)| source))
+}
+
+/// Two shards can qualify if their clocks differ. The later owner has all writes of the earlier one.
+fn serving(histories: &[History], slot: usize, must_be_complete: bool) -> Option<Source> {
+    let owners = histories.iter().enumerate().filter_map(|(shard, history)| {
+        let State::Served(since_ms) = history.slots[slot] else { return None };
+        let source = Source { shard, index: history.index };
+        (history.is_complete || !must_be_complete).then_some((since_ms, source))
+    });
+    owners.max().map(|(_, source)| source)
+}
+
+fn sealed(histories: &[History], shard: usize, slot: usize) -> Option<(&Attempt, Source)> {
+    match &histories[shard].slots[slot] {
+        State::Sealed(attempt) => Some((attempt, Source { shard, index: histories[shard].index })),
+        State::HandedOver { attempt, index } => Some((attempt, Source { shard, index: *index })),
+        State::Absent | State::Served(_) => None,
+    }
+}
+
+fn in_handover(histories: &[History], slot: usize) -> Option<Source> {
+    histories.iter().enumerate().find_map(|(shard, history)| {
+        let (attempt, source) = sealed(histories, shard, slot)?;
+        // An incomplete source may have cancelled the attempt and accepted more writes.
+        let is_frozen = history.is_complete || !history.holds(slot);
+        let is_waiting = |target: &History| {
+            target.is_complete
+                && target.staged.contains(attempt)
+                && !target.served.contains(attempt)
+        };
+        (is_frozen && histories.iter().any(is_waiting)).then_some(source)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Slot 5 goes through these states at the indexes 1, 2, ...
+    fn history(owns: bool, states: &[&str], is_complete: bool) -> History {
+        let mut history = History::new(if owns { &[(5, 5)] } else { &[] }, 0);
+        for (index, state) in (1..).zip(states) {
+            history.update(index, index, &format!("{state} job 1 5\n")).unwrap();
+        }
+        History { is_complete, ..history }
+    }
+
+    #[test]
+    fn every_cut_through_a_migration_is_resolved_or_rejected() {
+        type Side = (&'static [&'static str], bool);
+        type Row = (Side, Side, Option<(usize, u64)>);
+        let table: &[Row] = &[
+            ((&[], true), (&[], false), Some((0, 0))),
+            ((&[], true), (&["staged"], false), Some((0, 0))),
+            ((&[], false), (&["staged"], true), None),
+            ((&["sealed"], true), (&["staged"], true), Some((0, 1))),
+            ((&["sealed"], true), (&["staged"], false), None),
+            ((&["sealed"], false), (&["staged"], true), None),
+            ((&["sealed"], true), (&[], true), None),
+            ((&["sealed"], true), (&["staged", "served"], true), Some((1, 2))),
+            ((&["sealed"], true), (&["staged", "served"], false), None),
+            // The target's clock is ahead, or behind.
+            ((&["sealed", "dropped"], false), (&["staged"], true), Some((0, 1))),
+            ((&[], true), (&["staged", "served"], true), Some((1, 2))),
+            // The source was removed before it archived the handover.
+            ((&[], false), (&["staged", "served"], true), Some((1, 2))),
+            ((&["sealed", "dropped"], true), (&["staged", "served"], false), None),
+            // Cancelled.
+            ((&["sealed"], true), (&["staged", "dropped"], true), Some((0, 1))),
+            ((&["sealed", "served"], true), (&["staged"], false), Some((0, 2))),
+        ];
+        for (source, target, expected) in table {
+            let histories = [history(true, source.0, source.1), history(false, target.0, target.1)];
+            let found = resolve(&histories)[5].map(|source| (source.shard, source.index));
+            assert_eq!(found, *expected, "{source:?} {target:?}");
+        }
+    }
+
+    #[test]
+    fn a_target_that_stages_after_the_target_time_proves_the_handover() {
+        let mut histories =
+            [history(true, &["sealed", "dropped"], true), history(false, &[], true)];
+        assert_eq!(resolve(&histories)[5], None);
+        histories[1].stages_later("job 1");
+        assert_eq!(resolve(&histories)[5], Some(Source { shard: 0, index: 1 }));
+    }
+}

@@ -1,0 +1,155 @@
+//! What point-in-time recovery needs in the archive in addition to the writes of clients.
+//!
+//! With `archive-dir`, the leader of a shard
+//!
+//! - writes [watermarks](Watermark), which prove that the archive of an idle shard is complete;
+//! - logs the users and settings whenever they change, because they are not part of the shard's state;
+//! - flushes the archive after a topology change, because a shard that has given its slots away may be
+//!   shut down for good long before `archive-timeout`.
+
+use std::fmt::Write as _;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quoris_config::Config;
+use quoris_config::table::DIRECTIVES;
+use quoris_engine::access::Wording;
+use quoris_storage::{Watermark, Watermarks};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::gateway::Gateway;
+
+const WATERMARK_INTERVAL: Duration = Duration::from_millis(500);
+/// `CONFIG SET` sends no signal, so settings are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Shards finish their part of a migration within this time after the topology has changed.
+const FLUSH_PERIOD: Duration = Duration::from_secs(2);
+/// Limits every wait for a quorum or for the archive.
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs until it is dropped. Returns at once without `archive-dir`.
+pub(crate) async fn run(gateway: Rc<Gateway>) {
+    if gateway.shard.group().archiving().is_some() {
+        tokio::join!(write_watermarks(&gateway), log_config(&gateway), flush(&gateway));
+    }
+}
+
+async fn write_watermarks(gateway: &Gateway) {
+    let (mut marks, mut is_failing) = (Vec::new(), false);
+    loop {
+        let outcome = gateway.advance_watermark(&mut marks).await;
+        if let Err(error) = &outcome
+            && !is_failing
+        {
+            tracing::warn!(%error, "failed to write the archive watermark");
+        }
+        is_failing = outcome.is_err();
+        sleep(WATERMARK_INTERVAL).await;
+    }
+}
+
+async fn log_config(gateway: &Gateway) {
+    let (group, mut changes) = (gateway.shard.group(), gateway.cluster().changes());
+    let mut logged = None;
+    loop {
+        let current = Some((group.term(), gateway.users.version(), gateway.changed_settings()));
+        if group.is_leader() && gateway.shard.is_fit() && current != logged {
+            let text = gateway.cluster_config();
+            if timeout(STEP_TIMEOUT, gateway.shard.log_cluster_config(&text)).await == Ok(true) {
+                logged = current;
+            }
+        }
+        if let Ok(Err(_)) = timeout(POLL_INTERVAL, changes.changed()).await {
+            return;
+        }
+    }
+}
+
+async fn flush(gateway: &Gateway) {
+    let (group, cluster) = (gateway.shard.group(), gateway.cluster());
+    let (mut changes, mut epoch) = (cluster.changes(), cluster.topology().epoch());
+    while changes.changed().await.is_ok() {
+        let previous = std::mem::replace(&mut epoch, cluster.topology().epoch());
+        let end = Instant::now() + FLUSH_PERIOD;
+        while previous != epoch && group.is_leader() && gateway.is_in_use() && Instant::now() < end
+        {
+            let _ = timeout(STEP_TIMEOUT, group.flush_archive()).await;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl Gateway {
+    /// Brings the archive up to date before a shutdown, within a few seconds at most.
+    pub async fn finish_archive(&self) {
+        let Some(group) = self.shard.joined().map(|group| group.clone()) else { return };
+        if group.archiving().is_some() && self.is_in_use() {
+            let _ = timeout(STEP_TIMEOUT, group.flush_archive()).await;
+            let _ = timeout(STEP_TIMEOUT, self.advance_watermark(&mut Vec::new())).await;
+            let _ = timeout(STEP_TIMEOUT, group.flush_archive()).await;
+        }
+    }
+
+    /// False for a new, empty node. It is probably about to join a cluster under another shard ID, and
+    /// should not leave a directory in the archive.
+    fn is_in_use(&self) -> bool {
+        let archived = self.shard.group().archiving().and_then(|archiving| archiving.last);
+        !self.cluster().is_alone() || archived.is_some() || self.shard.key_count() > 0
+    }
+
+    /// The last applied index, which includes every write acknowledged before the call. `None` unless
+    /// a quorum confirms that this node is the leader.
+    pub(crate) async fn read_index(&self) -> Option<u64> {
+        let group = self.shard.group();
+        if !group.is_leader() {
+            return None;
+        }
+        timeout(STEP_TIMEOUT, group.renew_lease()).await.ok()?.ok()?;
+        group.status().applied.map(|applied| applied.index)
+    }
+
+    /// Adds a watermark for the current time to `marks` and writes them, if this node is the leader.
+    async fn advance_watermark(&self, marks: &mut Vec<Watermark>) -> std::io::Result<()> {
+        let (group, time_ms) = (self.shard.group(), self.shard.now_ms());
+        if !self.is_in_use() {
+            return Ok(());
+        }
+        let Some(index) = self.read_index().await else { return Ok(()) };
+        // The new watermark is useless until its index is archived, so keep the newest usable one.
+        let archived = group.archiving().and_then(|archiving| archiving.last);
+        let usable = marks.iter().rfind(|mark| mark.index < index && Some(mark.index) <= archived);
+        *marks = usable.copied().into_iter().chain([Watermark { index, time_ms }]).collect();
+        let cluster = self.identity.cluster.clone();
+        group.write_watermarks(Watermarks { cluster, marks: marks.clone() }).await
+    }
+
+    /// The users and settings that belong into a backup, as lines:
+    ///
+    /// ```text
+    /// version <version of the user record>
+    /// setting <directive> <value>
+    /// role <name> <rules>
+    /// user <name> <rules>
+    /// ```
+    pub(crate) fn cluster_config(&self) -> Vec<u8> {
+        let head = format!("version {}\n{}", self.users.version(), self.changed_settings());
+        let mut text = head.into_bytes();
+        for line in self.users.roster().lines(Wording::Exact) {
+            text.extend_from_slice(&line);
+            text.push(b'\n');
+        }
+        text
+    }
+
+    /// A `setting` line for each backed-up directive that does not have its default value.
+    fn changed_settings(&self) -> String {
+        let (config, defaults, mut text) = (self.config.borrow(), Config::default(), String::new());
+        for directive in DIRECTIVES.iter().filter(|directive| directive.is_backed_up()) {
+            let value = config.print(directive.name);
+            if value != defaults.print(directive.name) {
+                let _ = writeln!(text, "setting {} {}", directive.name, value.unwrap_or_default());
+            }
+        }
+        text
+    }
+}

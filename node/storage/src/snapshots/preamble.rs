@@ -1,0 +1,118 @@
+//! The records of a shard snapshot that precede its first key.
+//!
+//! Backup tools need a few of them and must not depend on the engine, which writes them. They are RDB
+//! records with uncompressed strings: auxiliary fields, function libraries and database sizes.
+
+use super::{SnapshotError, SnapshotFile, corrupt};
+
+const FUNCTION: u8 = 0xf5;
+const AUXILIARY: u8 = 0xfa;
+const DATABASE_SIZES: u8 = 0xfb;
+const SELECT_DATABASE: u8 = 0xfe;
+
+/// What a snapshot says about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Preamble {
+    /// The seed of the shard's hash tables, which is the same in the whole cluster.
+    pub hash_seed: [u8; 16],
+    /// The migration states of slots: lines of `<state> <job> <attempt> <slot ranges>`.
+    pub slot_states: String,
+    /// The version of the cluster's function libraries that the shard has.
+    pub functions_version: u64,
+    /// The databases that contain keys.
+    pub databases: Vec<u16>,
+}
+
+impl SnapshotFile {
+    /// Reads the preamble. The checksum of the file is not verified.
+    ///
+    /// # Errors
+    /// [`SnapshotError::Io`], [`SnapshotError::Corrupt`].
+    pub fn preamble(&self) -> Result<Preamble, SnapshotError> {
+        let mut input = Cursor { file: self, at: self.state_at };
+        let (mut preamble, mut db) = (Preamble::default(), 0);
+        loop {
+            match input.array::<1>()?[0] {
+                AUXILIARY => {
+                    let (name, value) = (input.string()?, input.string()?);
+                    preamble.set(&name, value).ok_or_else(|| input.malformed())?;
+                }
+                FUNCTION => drop(input.string()?),
+                SELECT_DATABASE => db = input.length()?,
+                DATABASE_SIZES => {
+                    input.length()?;
+                    input.length()?;
+                    preamble.databases.push(db.try_into().map_err(|_| input.malformed())?);
+                }
+                _ => return Ok(preamble),
+            }
+        }
+    }
+}
+
+impl Preamble {
+    fn set(&mut self, name: &[u8], value: Vec<u8>) -> Option<()> {
+        match name {
+            b"quoris-hash-seed" => self.hash_seed = value.try_into().ok()?,
+            b"quoris-slots" => self.slot_states = String::from_utf8(value).ok()?,
+            b"quoris-functions-version" => {
+                self.functions_version = str::from_utf8(&value).ok()?.parse().ok()?;
+            }
+            _ => {}
+        }
+        Some(())
+    }
+}
+
+struct Cursor<'a> {
+    file: &'a SnapshotFile,
+    at: u64,
+}
+
+impl Cursor<'_> {
+    fn malformed(&self) -> SnapshotError {
+        corrupt(&self.file.path, &format!("malformed record before byte {}", self.at))
+    }
+
+    fn bytes(&mut self, len: u64) -> Result<Vec<u8>, SnapshotError> {
+        if len > self.file.len.saturating_sub(self.at) {
+            return Err(self.malformed());
+        }
+        let mut bytes = vec![0; len as usize];
+        self.file.read(&mut bytes, self.at)?;
+        self.at += len;
+        Ok(bytes)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
+        Ok(self.bytes(N as u64)?.try_into().expect("N bytes were read"))
+    }
+
+    fn length(&mut self) -> Result<u64, SnapshotError> {
+        let [first] = self.array()?;
+        self.length_after(first)
+    }
+
+    fn length_after(&mut self, first: u8) -> Result<u64, SnapshotError> {
+        Ok(match first {
+            0..0x40 => first.into(),
+            0x40..0x80 => u16::from_be_bytes([first & 0x3f, self.array::<1>()?[0]]).into(),
+            0x80 => u32::from_be_bytes(self.array()?).into(),
+            0x81 => u64::from_be_bytes(self.array()?),
+            _ => return Err(self.malformed()),
+        })
+    }
+
+    fn string(&mut self) -> Result<Vec<u8>, SnapshotError> {
+        let integer: i32 = match self.array()? {
+            [0xc0] => i8::from_le_bytes(self.array()?).into(),
+            [0xc1] => i16::from_le_bytes(self.array()?).into(),
+            [0xc2] => i32::from_le_bytes(self.array()?),
+            [first] => {
+                let len = self.length_after(first)?;
+                return self.bytes(len);
+            }
+        };
+        Ok(integer.to_string().into_bytes())
+    }
+}

@@ -1,0 +1,600 @@
+//! Backup, restore and point-in-time recovery: exit code 0 means that the data is complete and current.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::thread;
+
+use quoris_engine::Rng;
+use quoris_resp::{Reply, encode_command};
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::tool::{Ended, cli};
+use quoris_tests::wire::{Wire, ask, info, say, text};
+use quoris_tests::{moves, wait};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::backup::{now_ms, written};
+
+/// String values by database and key.
+type Model = BTreeMap<(u16, String), String>;
+
+/// A directory for backups, with an archive in it.
+struct Files(TempDir);
+
+impl Files {
+    fn new() -> Files {
+        let files = Files(TempDir::new().unwrap());
+        fs::create_dir(files.path("archive")).unwrap();
+        files
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    fn archiving_node(&self) -> Node {
+        let archive = self.path("archive");
+        let timeouts = ["--archive-timeout", "1", "--cluster-node-timeout", "2000"];
+        Node::start(&[&["--archive-dir", &archive][..], &timeouts].concat())
+    }
+
+    fn backup(&self, name: &str, node: &Node) {
+        cli(&["backup", &self.path(name), &address(node)]).success();
+    }
+
+    fn restore(&self, name: &str, target: &Node, until_ms: Option<i64>, more: &[&str]) -> Ended {
+        let (backup, archive, target) = (self.path(name), self.path("archive"), address(target));
+        let until = until_ms.map(written);
+        let mut words = vec!["restore", &backup, &target];
+        words.extend(until.iter().flat_map(|until| ["--until", until, "--archive", &archive]));
+        cli(&[&words, more].concat())
+    }
+
+    fn manifest(&self, name: &str) -> Value {
+        serde_json::from_slice(&fs::read(self.path(name) + "/manifest.json").unwrap()).unwrap()
+    }
+}
+
+fn address(node: &Node) -> String {
+    node.address().to_string()
+}
+
+/// Sends an idempotent command to whichever node accepts it.
+fn call(nodes: &[Node], db: u16, words: &[&str]) -> Reply {
+    wait::until(&format!("{} is accepted", words[0]), || {
+        nodes.iter().filter(|node| node.pid().is_some()).find_map(|node| {
+            let mut wire = Wire::connect(node.address()).ok()?;
+            wire.call(&["SELECT", &db.to_string()]).ok().filter(|it| it.as_error().is_none())?;
+            wire.call(words).ok().filter(|reply| reply.as_error().is_none())
+        })
+    })
+}
+
+/// Sets `count` keys of database 0, in a cluster whose topology is stable.
+fn fill(nodes: &[Node], count: usize, value: &str) -> Model {
+    let keys: Vec<String> = (0..count).map(|number| format!("key:{number}")).collect();
+    let mut requests = Vec::new();
+    for key in &keys {
+        encode_command(&mut requests, [b"SET", key.as_bytes(), value.as_bytes()].into_iter());
+    }
+    let mut missing = vec![true; count];
+    wait::until("all keys are set", || {
+        for node in nodes {
+            let mut wire = Wire::connect(node.address()).ok()?;
+            wire.send(&requests).ok()?;
+            for is_missing in &mut missing {
+                *is_missing &= wire.reply().ok()?.as_error().is_some();
+            }
+        }
+        (!missing.contains(&true)).then_some(())
+    });
+    keys.into_iter().map(|key| ((0, key), value.to_owned())).collect()
+}
+
+/// The strings in the first two databases of a node that owns all slots.
+fn contents(node: &Node) -> Model {
+    let (mut wire, mut model) = (Wire::connect(node.address()).unwrap(), Model::new());
+    for db in 0..2 {
+        wire.call(&["SELECT", &db.to_string()]).unwrap();
+        for key in wire.call(&["KEYS", "*"]).unwrap().as_slice().unwrap() {
+            model.insert((db, text(key)), text(&wire.call(&["GET", &text(key)]).unwrap()));
+        }
+    }
+    model
+}
+
+fn key_count(nodes: &[Node]) -> i64 {
+    nodes.iter().map(|node| ask(node.address(), "DBSIZE").unwrap().as_integer().unwrap()).sum()
+}
+
+/// The current time. All later writes have later timestamps.
+fn point_in_time(cluster: &Cluster) -> i64 {
+    // A node's cached clock can be a millisecond or two off.
+    let after =
+        |ms: i64| wait::until("time passes", || Some(now_ms(cluster)).filter(|it| *it > ms));
+    let point = after(now_ms(cluster) + 5);
+    after(point + 5);
+    point
+}
+
+/// Runs a `cluster-cli` command that changes the topology.
+fn change(cluster: &Cluster, words: &[&str]) -> Ended {
+    cli(&[words, &["--yes", "-n", &address(&cluster.nodes[0])]].concat())
+}
+
+fn add_shard(cluster: &mut Cluster, node: Node) {
+    change(cluster, &["add-shard", &address(&node)]).success();
+    cluster.nodes.push(node);
+}
+
+fn assert_refused(ended: &Ended, expected: &str, target: &Node) {
+    assert!(ended.code == Some(4) && ended.stderr.contains(expected), "{expected}: {ended:#?}");
+    assert_eq!(contents(target), Model::new());
+}
+
+fn segments(dir: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "aof"));
+    paths.sort();
+    paths
+}
+
+fn wait_until_archived(node: &Node) {
+    let lag = || info::<u64>(node.address(), "quoris_archive_lag");
+    wait::until("the log is archived", || (lag()? == 0).then_some(()));
+}
+
+#[test]
+fn point_in_time_recovery_follows_added_and_removed_shards() {
+    let files = Files::new();
+    let mut cluster = Cluster::of(1, vec![files.archiving_node()]);
+    let first = fill(&cluster.nodes, 1000, "first");
+    files.backup("backup", &cluster.nodes[0]);
+    add_shard(&mut cluster, files.archiving_node());
+    let added = point_in_time(&cluster);
+    let second = fill(&cluster.nodes, 1000, "second");
+    cluster.nodes.iter().for_each(wait_until_archived);
+    let target = Node::start(&[]);
+    files.restore("backup", &target, Some(added), &[]).success();
+    assert_eq!(contents(&target).len(), 1000);
+    assert!(contents(&target) == first);
+
+    // The only shard of the backup leaves and is stopped at once.
+    cluster.nodes.swap(0, 1);
+    change(&cluster, &["remove-shard", &address(&cluster.nodes[1])]).success();
+    cluster.nodes.pop();
+    assert_eq!(say(target.address(), "FLUSHALL"), "OK");
+    let (backup, archive) = (files.path("backup"), files.path("archive"));
+    cli(&["restore", &backup, &address(&target), "--until", "0s", "--archive", &archive]).success();
+    assert!(contents(&target) == second);
+}
+
+#[test]
+fn an_incomplete_archive_is_refused_before_anything_is_written() {
+    let files = Files::new();
+    let mut cluster = Cluster::of(1, vec![files.archiving_node()]);
+    files.backup("backup", &cluster.nodes[0]);
+    add_shard(&mut cluster, files.archiving_node());
+    let mut model = Model::new();
+    for value in ["one", "two", "three"] {
+        model = fill(&cluster.nodes, 50, value);
+        cluster.nodes.iter().for_each(wait_until_archived);
+    }
+    let until = point_in_time(&cluster);
+    let added = say(cluster.nodes[1].address(), "CLUSTER MYSHARDID");
+    for node in &mut cluster.nodes {
+        node.terminate().unwrap();
+    }
+    let (archive, target) = (files.path("archive"), Node::start(&[]));
+    let dir = Path::new(&archive).join(added);
+    let restore = |until| files.restore("backup", &target, Some(until), &[]);
+
+    assert_refused(&restore(until + 3_600_000), "the archive ends with entry", &target);
+    fs::rename(&dir, files.path("elsewhere")).unwrap();
+    assert_refused(&restore(until), "does not cover slots", &target);
+    fs::rename(files.path("elsewhere"), &dir).unwrap();
+    let paths = segments(&dir);
+    let middle = &paths[paths.len() - 2];
+    for (path, keep) in [(&paths[0], None), (middle, None), (middle, Some(100))] {
+        let bytes = fs::read(path).unwrap();
+        match keep {
+            Some(len) => fs::write(path, &bytes[..len]).unwrap(),
+            None => fs::remove_file(path).unwrap(),
+        }
+        assert_refused(&restore(until), dir.to_str().unwrap(), &target);
+        fs::write(path, bytes).unwrap();
+    }
+    let (last, aside) = (paths.last().unwrap(), files.path("aside"));
+    fs::rename(last, &aside).unwrap();
+    assert_refused(&restore(until), "the archive ends with entry", &target);
+    fs::rename(&aside, last).unwrap();
+
+    // Another cluster, which shares the archive directory.
+    let other = Cluster::of(1, vec![files.archiving_node()]);
+    files.backup("other", &other.nodes[0]);
+    let shard = say(other.nodes[0].address(), "CLUSTER MYSHARDID");
+    let other_until = point_in_time(&other);
+    drop(other);
+    let _ = fs::remove_dir_all(Path::new(&archive).join(shard));
+    let foreign = files.restore("other", &target, Some(other_until), &[]);
+    assert_refused(&foreign, "another cluster", &target);
+
+    let verify = ["backup", "verify", &files.path("backup"), "--archive", &archive, "--until"];
+    cli(&[&verify[..], &[&written(until)]].concat()).success();
+    let partial = files.restore("backup", &target, Some(until + 3_600_000), &["--allow-partial"]);
+    assert_eq!(partial.code, Some(5), "{partial:#?}");
+    assert_eq!(contents(&target), model);
+}
+
+/// Forwards connections to `node`. A request that contains `trigger` is held back until the sender that
+/// is delivered for it is dropped.
+fn proxy(
+    listener: TcpListener,
+    node: SocketAddr,
+    trigger: &'static [u8],
+) -> mpsc::Receiver<mpsc::Sender<()>> {
+    let (notify, pauses) = mpsc::channel();
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let Ok(mut server) = TcpStream::connect(node) else { return };
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            thread::spawn(move || std::io::copy(&mut from, &mut to));
+            let notify = notify.clone();
+            thread::spawn(move || {
+                let mut buffer = vec![0; 1 << 16];
+                while let Ok(len @ 1..) = client.read(&mut buffer) {
+                    if buffer[..len].windows(trigger.len()).any(|window| window == trigger) {
+                        let (resume, gate) = mpsc::channel();
+                        let _ = notify.send(resume).map_err(drop).map(|()| gate.recv());
+                    }
+                    if server.write_all(&buffer[..len]).is_err() {
+                        break;
+                    }
+                }
+            });
+        }
+    });
+    pauses
+}
+
+#[test]
+fn a_backup_starts_over_if_a_migration_finishes_before_its_snapshots() {
+    let (files, listener) = (Files::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let port = listener.local_addr().unwrap().port().to_string();
+    let mut cluster = Cluster::of(1, vec![Node::start(&["--cluster-announce-port", &port])]);
+    let pauses = proxy(listener, cluster.nodes[0].address(), b"\r\nBACKUP\r\n");
+    let model = fill(&cluster.nodes, 1000, "value");
+    let (dir, seed) = (files.path("backup"), address(&cluster.nodes[0]));
+    let backup = thread::spawn(move || cli(&["backup", &dir, &seed]));
+    let resume = wait::until("the backup asks for a snapshot", || pauses.try_recv().ok());
+    add_shard(&mut cluster, Node::start(&[]));
+    drop((pauses, resume));
+    backup.join().unwrap().success();
+
+    let target = Node::start(&[]);
+    files.restore("backup", &target, None, &[]).success();
+    assert_eq!(contents(&target).len(), model.len());
+    cli(&["backup", "verify", &files.path("backup")]).success();
+}
+
+#[test]
+fn verify_and_restore_reject_a_damaged_backup() {
+    let (files, cluster, target) = (Files::new(), Cluster::start(2, 1, &[]), Node::start(&[]));
+    let model = fill(&cluster.nodes, 100, "value");
+    call(&cluster.nodes, 15, &["SET", "key", "value"]);
+    files.backup("backup", &cluster.nodes[0]);
+    let dir = PathBuf::from(files.path("backup"));
+    let assert_rejected = |expected: &str| {
+        assert_refused(&files.restore("backup", &target, None, &[]), expected, &target);
+        assert_refused(&cli(&["backup", "verify", dir.to_str().unwrap()]), expected, &target);
+    };
+    let (manifest, manifest_path) = (files.manifest("backup"), dir.join("manifest.json"));
+    let mut incomplete = manifest.clone();
+    incomplete["shards"].as_array_mut().unwrap().pop();
+    fs::write(&manifest_path, incomplete.to_string()).unwrap();
+    assert_rejected("slots 8192-16383");
+    fs::write(&manifest_path, manifest.to_string()).unwrap();
+
+    for path in fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path()).collect::<Vec<_>>() {
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        let (bytes, name) = (fs::read(&path).unwrap(), path.to_str().unwrap());
+        fs::write(&path, &bytes[..bytes.len() - 9]).unwrap();
+        assert_rejected(name);
+        fs::remove_file(&path).unwrap();
+        assert_rejected(name);
+        fs::write(&path, bytes).unwrap();
+    }
+    let small = Node::start(&["--databases", "4"]);
+    assert_refused(&files.restore("backup", &small, None, &[]), "database 15", &small);
+
+    let mut old = manifest;
+    old["format"] = 1.into();
+    old.as_object_mut().unwrap().remove("config_crc64");
+    fs::write(&manifest_path, old.to_string()).unwrap();
+    let restored = files.restore("backup", &target, None, &[]);
+    assert!(restored.stderr.contains("no users"), "{restored:#?}");
+    restored.success();
+    assert_eq!(contents(&target), model);
+}
+
+#[test]
+fn values_beyond_the_request_limits_are_restored() {
+    let (files, source) = (Files::new(), [Node::start(&[])]);
+    let write = |words: &[&str]| call(&source, 3, words);
+    for number in 0..6 {
+        let element = &format!("{number}{}", "x".repeat(400 << 10));
+        write(&["APPEND", "string", element]);
+        write(&["RPUSH", "a}{list", element]);
+        write(&["SADD", "set", element]);
+        write(&["ZADD", "zset", "1.5", element]);
+        write(&["HSET", "hash", &number.to_string(), element]);
+        write(&["XADD", "stream", "*", "field", element]);
+    }
+    write(&["XGROUP", "CREATE", "stream", "group", "0"]);
+    write(&["XREADGROUP", "GROUP", "group", "consumer", "COUNT", "1", "STREAMS", "stream", ">"]);
+    write(&["HEXPIRE", "hash", "100000", "FIELDS", "1", "2"]);
+    write(&["EXPIRE", "set", "100000"]);
+    write(&["BLESS", "SET", "zset", "NO-EVICT"]);
+    files.backup("backup", &source[0]);
+
+    let limits = ["--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb"];
+    let target = Cluster::start(2, 1, &limits);
+    files.restore("backup", &target.nodes[0], None, &[]).success();
+    for query in [
+        "GET string",
+        "LRANGE a}{list 0 -1",
+        "SMEMBERS set",
+        "PEXPIRETIME set",
+        "ZRANGE zset 0 -1 WITHSCORES",
+        "BLESS GET zset",
+        "HGETALL hash",
+        "HPEXPIRETIME hash FIELDS 2 1 2",
+        "XRANGE stream - +",
+        "XPENDING stream group",
+        "PTTL string",
+    ] {
+        let words: Vec<&str> = query.split(' ').collect();
+        assert!(call(&target.nodes, 3, &words) == call(&source, 3, &words), "{query}");
+    }
+    let keys = |node| call(std::slice::from_ref(node), 3, &["DBSIZE"]).as_integer().unwrap();
+    assert_eq!(target.nodes.iter().map(keys).sum::<i64>(), 6, "no chunks are left");
+}
+
+#[test]
+fn users_roles_functions_and_settings_are_restored() {
+    let files = Files::new();
+    let source = Cluster::of(1, vec![files.archiving_node()]);
+    let run = |line: &str| call(&source.nodes, 0, &line.split(' ').collect::<Vec<_>>());
+    run("ACL SETROLE reader +get ~app:* &news");
+    run("ACL SETUSER alice on >secret role=reader (+set ~own:*)");
+    run("CONFIG SET hash-max-listpack-entries 7 maxmemory-policy allkeys-lru slowlog-max-len 5");
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    call(&source.nodes, 0, &["FUNCTION", "LOAD", library]);
+    files.backup("backup", &source.nodes[0]);
+
+    let target = Cluster::start(2, 1, &[]);
+    assert_eq!(say(target.nodes[0].address(), "ACL SETROLE reader +@all ~*"), "OK");
+    files.restore("backup", &target.nodes[0], None, &[]).success();
+    for query in [
+        "ACL LIST",
+        "FUNCTION LIST",
+        "CONFIG GET hash-max-listpack-entries",
+        "CONFIG GET maxmemory-policy",
+        "CONFIG GET slowlog-max-len",
+    ] {
+        for node in &target.nodes {
+            assert_eq!(ask(node.address(), query).unwrap(), run(query), "{query}");
+        }
+    }
+
+    // Changes after the backup come from the archive.
+    let index = || info::<u64>(source.nodes[0].address(), "quoris_archived_index").unwrap();
+    wait_until_archived(&source.nodes[0]);
+    let before = index();
+    run("ACL SETUSER alice resetpass >rotated");
+    wait::until("the change is archived", || (index() > before).then_some(()));
+    let (until, target) = (point_in_time(&source), Node::start(&["--requirepass", "target"]));
+    let restored = files.restore("backup", &target, Some(until), &["-a", "target"]);
+    assert!(restored.stderr.contains("user default was not restored"), "{restored:#?}");
+    restored.success();
+    assert_eq!(say(target.address(), "AUTH alice rotated"), "OK");
+    assert_eq!(say(target.address(), "AUTH target"), "OK");
+
+    // A target without a password gets that of the backup.
+    run("ACL SETUSER default resetpass >source");
+    cli(&["backup", &files.path("locked"), &address(&source.nodes[0]), "-a", "source"]).success();
+    let target = Node::start(&[]);
+    files.restore("locked", &target, None, &[]).success();
+    assert!(say(target.address(), "DBSIZE").starts_with("NOAUTH"));
+    assert_eq!(say(target.address(), "AUTH source"), "OK");
+}
+
+#[test]
+fn a_restore_fails_if_the_target_evicts_keys() {
+    let (files, source) = (Files::new(), [Node::start(&[])]);
+    fill(&source, 200, &"x".repeat(100 << 10));
+    files.backup("backup", &source[0]);
+    let target = [Node::start(&["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"])];
+    let restored = files.restore("backup", &target[0], None, &[]);
+    assert!(key_count(&target) < 200);
+    assert!(restored.code == Some(5) && restored.stderr.contains("memory"), "{restored:#?}");
+}
+
+#[test]
+fn a_restore_survives_a_migration_and_the_loss_of_its_node() {
+    let (files, source) = (Files::new(), [Node::start(&[])]);
+    fill(&source, 4000, &"x".repeat(2 << 10));
+    call(&source, 0, &["SET", "large", &"y".repeat(6 << 20)]);
+    files.backup("backup", &source[0]);
+    let mut target = Cluster::start(1, 3, &[]);
+    target.invite(Node::start(&[]), "NEWSHARD");
+    let leader = target.leader_of("key");
+    let (backup, seed) = (files.path("backup"), address(&target.nodes[leader]));
+    let restore = thread::spawn(move || cli(&["restore", &backup, &seed]));
+    let keys = |node: &Node| ask(node.address(), "DBSIZE").ok()?.as_integer();
+    wait::until("keys arrive", || (keys(&target.nodes[leader])? > 0).then_some(()));
+    moves::begin(&target, "0 8000", 3);
+    target.nodes[leader].kill();
+    restore.join().unwrap().success();
+    moves::wait_until_moved(&target);
+    wait::until("all keys are there", || {
+        let counts = target.leaders().into_iter().map(|at| keys(&target.nodes[at]));
+        (counts.sum::<Option<i64>>()? == 4001).then_some(())
+    });
+}
+
+/// Random writes, topology changes, backups and restore points, compared with a model. `SEEDS` and
+/// `FROM` select more or other runs.
+#[test]
+fn random_histories_are_restored_exactly() {
+    let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
+    let from = number("FROM").unwrap_or(1);
+    for seed in from..from + number("SEEDS").unwrap_or(1) {
+        println!("seed {seed}");
+        Scenario::start(seed).run();
+    }
+}
+
+/// Node 0 and 1 belong to a shard that is never removed; all others are shards of one node.
+struct Scenario {
+    rng: Rng,
+    files: Files,
+    cluster: Cluster,
+    model: Model,
+    /// The state of each backup; its position is its name.
+    backups: Vec<Model>,
+    /// A time, the number of backups before it, and the state then.
+    points: Vec<(i64, usize, Model)>,
+}
+
+impl Scenario {
+    fn start(seed: u64) -> Scenario {
+        let files = Files::new();
+        let mut cluster = Cluster::of(1, vec![files.archiving_node()]);
+        cluster.join(files.archiving_node(), "");
+        let (model, backups, points) = Default::default();
+        Scenario { rng: Rng::new(seed), files, cluster, model, backups, points }
+    }
+
+    fn below(&mut self, bound: usize) -> usize {
+        (self.rng.next_u64() % bound as u64) as usize
+    }
+
+    fn run(mut self) {
+        self.write();
+        self.backup();
+        add_shard(&mut self.cluster, self.files.archiving_node());
+        for _ in 0..8 {
+            self.change_topology();
+            self.write();
+            self.point();
+        }
+        let target = Node::start(&[]);
+        let check = |backup: usize, until: Option<i64>, expected: &Model| {
+            assert_eq!(say(target.address(), "FLUSHALL"), "OK");
+            self.files.restore(&backup.to_string(), &target, until, &[]).success();
+            assert_eq!(&contents(&target), expected, "backup {backup} until {until:?}");
+        };
+        for (backup, expected) in self.backups.iter().enumerate() {
+            check(backup, None, expected);
+        }
+        for (until, backups, expected) in &self.points {
+            check(self.rng.next_u64() as usize % backups, Some(*until), expected);
+        }
+    }
+
+    fn write(&mut self) {
+        for _ in 0..25 {
+            let (db, key) = (self.below(2) as u16, format!("key:{}", self.below(60)));
+            if self.below(4) == 0 {
+                call(&self.cluster.nodes, db, &["DEL", &key]);
+                self.model.remove(&(db, key));
+            } else {
+                let value = self.rng.next_u64().to_string();
+                call(&self.cluster.nodes, db, &["SET", &key, &value]);
+                self.model.insert((db, key), value);
+            }
+        }
+    }
+
+    fn backup(&mut self) {
+        self.files.backup(&self.backups.len().to_string(), &self.cluster.nodes[0]);
+        self.backups.push(self.model.clone());
+    }
+
+    fn point(&mut self) {
+        self.points.push((point_in_time(&self.cluster), self.backups.len(), self.model.clone()));
+    }
+
+    fn change_topology(&mut self) {
+        let (choice, nodes) = (self.below(7), self.cluster.nodes.len());
+        println!("topology change {choice} with {nodes} nodes");
+        let start = now_ms(&self.cluster);
+        let backups = self.backups.len();
+        match choice {
+            0 if nodes < 5 => add_shard(&mut self.cluster, self.files.archiving_node()),
+            1 if nodes > 2 => {
+                let at = 2 + self.below(nodes - 2);
+                self.retry(&["remove-shard", &address(&self.cluster.nodes[at])]);
+                self.cluster.nodes.remove(at).terminate().unwrap();
+            }
+            2 => {
+                let is_follower = |at: &usize| !self.cluster.leaders().contains(at);
+                let follower = &self.cluster.nodes[(0..2).find(is_follower).unwrap()];
+                cli(&["failover", "--yes", &address(follower)]).success();
+            }
+            3 => {
+                let (at, new) = (1 + self.below(nodes - 1), self.files.archiving_node());
+                self.retry(&["replace-node", &address(&self.cluster.nodes[at]), &address(&new)]);
+                self.cluster.nodes[at] = new;
+            }
+            _ => return self.reshard(),
+        }
+        // No client wrote meanwhile, so any time during the change has the same state.
+        let during = start + 5 + self.below((now_ms(&self.cluster) - start) as usize + 1) as i64;
+        self.points.push((during.min(point_in_time(&self.cluster)), backups, self.model.clone()));
+    }
+
+    /// Topology changes are refused while the previous one is being cleaned up.
+    fn retry(&self, words: &[&str]) {
+        wait::until(words[0], || {
+            let ended = change(&self.cluster, words);
+            assert!(matches!(ended.code, Some(0 | 4)), "{ended:#?}");
+            (ended.code == Some(0)).then_some(())
+        });
+    }
+
+    /// A backup and a restore point during a migration, which then finishes or is cancelled.
+    fn reshard(&mut self) {
+        let rate = |nodes: &[Node], rate: u64| {
+            for node in nodes {
+                let line = format!("CONFIG SET migration-max-bytes-per-sec {rate}");
+                assert_eq!(say(node.address(), &line), "OK");
+            }
+        };
+        rate(&self.cluster.nodes, 100);
+        let (first, to) = (self.below(12_000), self.below(self.cluster.nodes.len()));
+        let (slots, to) = (format!("{first}-{}", first + 4000), address(&self.cluster.nodes[to]));
+        // Refused if the shard has these slots already.
+        change(&self.cluster, &["reshard", "--detach", "--slots", &slots, "--to", &to]);
+        self.write();
+        self.backup();
+        self.point();
+        if self.below(2) == 0 {
+            say(self.cluster.nodes[0].address(), "CLUSTER CANCELSLOTMIGRATIONS");
+        }
+        rate(&self.cluster.nodes, 0);
+        self.backup();
+        wait::until("the migrations have ended", || {
+            let jobs = moves::jobs(self.cluster.nodes[0].address());
+            let mut states = jobs.iter().flatten().filter(|(name, _)| name == "state");
+            states.all(|(_, state)| state == "moved" || state == "cancelled").then_some(())
+        });
+    }
+}
