@@ -41,6 +41,11 @@ impl Selection {
         !self.wanted.is_empty() || !self.unwanted.is_empty()
     }
 
+    /// Whether every key is copied, under its own name.
+    pub fn is_identity(&self) -> bool {
+        !self.is_partial() && self.renamed.is_empty() && self.databases.is_empty()
+    }
+
     /// What a key is called where it goes; `None` if it is not wanted.
     pub fn target(&self, db: u16, key: &[u8]) -> Option<Named> {
         let fits = |patterns: &[String]| {
@@ -71,7 +76,8 @@ impl Selection {
         all.filter(|(db, name)| self.target(*db, name).as_ref() == Some(&here)).collect()
     }
 
-    fn database(&self, db: u16) -> u16 {
+    /// The database that the keys of `db` go to.
+    pub fn database(&self, db: u16) -> u16 {
         self.databases.iter().find(|(old, _)| *old == db).map_or(db, |(_, new)| *new)
     }
 }

@@ -14,7 +14,8 @@ use crate::command::{Args, Command, CommandTable, Prepared, Run, find_subcommand
 use crate::commands::FAMILIES;
 use crate::context::{Lookups, ReadCx, WriteCx};
 use crate::effects::{Effects, Interests};
-use crate::error::{CommandError, DB_OUT_OF_RANGE, Result, WRONG_TYPE};
+use crate::error::{CommandError, DB_OUT_OF_RANGE, REPLY_TOO_LARGE, Result, WRONG_TYPE};
+use crate::growth::{REPEATED_WORDS_MIN, check_repeated_sources};
 use crate::keyspace::{DefragPlace, Entry, Garbage, Key, KeyHasher, Keyspace, ValueRef};
 use crate::propagation::{self, Feed, Told};
 use crate::rng::Rng;
@@ -29,8 +30,8 @@ use crate::work::Work;
 /// What the leader decided for an entry, so that every replica decides the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
-    /// The time for everything in the entry, in milliseconds since the Unix epoch. Never earlier
-    /// than that of the entry before.
+    /// The time for everything in the entry, in milliseconds since the Unix epoch. A time earlier
+    /// than that of the previous entry counts as that entry's.
     pub now_ms: u64,
     /// The seed of every random choice in the entry.
     pub seed: u64,
@@ -51,6 +52,8 @@ pub struct Engine {
     pub(crate) keyspace: Keyspace,
     pub(crate) settings: Settings,
     pub(crate) last_stamp: Stamp,
+    /// See [`Engine::charged_bytes`].
+    pub(crate) charged_bytes: u64,
     pub(crate) scripting: Scripting,
     table: CommandTable,
     pub(crate) lookups: Lookups,
@@ -71,6 +74,7 @@ impl Engine {
             keyspace: Keyspace::new(settings.databases, KeyHasher::new(seeds.hash)),
             settings,
             last_stamp: Stamp::default(),
+            charged_bytes: 0,
             scripting: Scripting::default(),
             table: CommandTable::new(FAMILIES),
             lookups: Lookups::default(),
@@ -144,8 +148,7 @@ impl Engine {
 
     /// Answers a command that cannot change anything.
     ///
-    /// `now_ms` is the leader's clock and `seed` any number; a time before the last applied stamp
-    /// counts as that stamp's. An error is written as the reply, and returned for statistics.
+    /// A time in `at` before the last applied stamp counts as that stamp's. An error is written as the reply, and returned for statistics.
     ///
     /// # Errors
     /// The client's mistake.
@@ -164,6 +167,11 @@ impl Engine {
         if let Err(refusal) = self.keyspace.slots().check(command, &args) {
             return answer(Err(refusal), mark, reply);
         }
+        if args.len() > REPEATED_WORDS_MIN
+            && let Err(refusal) = check_repeated_sources(&self.keyspace, at.db, command, &args)
+        {
+            return answer(Err(refusal), mark, reply);
+        }
         let cx = ReadCx {
             keyspace: &self.keyspace,
             settings: &self.settings,
@@ -171,6 +179,7 @@ impl Engine {
             table: &self.table,
             db: at.db,
             now_ms: at.now_ms.max(self.last_stamp.now_ms),
+            expiry_ms: at.expiry_ms.max(self.last_stamp.now_ms),
             version: VERSION,
             rng: RefCell::new(Rng::new(at.seed)),
             lookups: &self.lookups,
@@ -180,7 +189,8 @@ impl Engine {
         let Run::Read(handler) = command.run else {
             unreachable!("only reading commands are routed here");
         };
-        answer(handler(&cx, args, reply), mark, reply)
+        let outcome = handler(&cx, args, reply);
+        answer(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { outcome }, mark, reply)
     }
 
     /// Forgets the scripts that were brought to this node only: it begins to lead its shard, whose
@@ -236,14 +246,18 @@ impl Engine {
         if let Some(feed) = &mut self.feed {
             feed.enter(self.term, stamp.seed);
         }
-        let effects = Effects { told: Told::to(self.feed.as_ref()), ..Effects::default() };
+        let effects = Effects {
+            told: Told::to(self.feed.as_ref(), stamp.engine_version),
+            charged_before: self.charged_bytes,
+            ..Effects::default()
+        };
         self.resume(Suspended { rng: Rng::new(stamp.seed), effects, interests })
     }
 
     /// Goes on with the entry that was suspended last.
     pub fn resume(&mut self, suspended: Suspended) -> Applying<'_> {
         let Suspended { rng, effects, interests } = suspended;
-        Applying { engine: self, rng, effects, interests }
+        Applying { now_ms: self.last_stamp.now_ms, engine: self, rng, effects, interests }
     }
 
     /// How many elements there are at a key, as of the last stamp, and which group of commands can
@@ -305,8 +319,12 @@ pub enum KeyState {
 pub struct ReadAt {
     /// The selected database, which exists.
     pub db: u16,
-    /// The reader's clock, in milliseconds since the Unix epoch.
+    /// The reader's clock, in milliseconds since the Unix epoch. Determines remaining and idle times,
+    /// but not which keys are visible.
     pub now_ms: u64,
+    /// Keys, fields and members whose deadline is at or before this time are hidden. Zero selects the
+    /// last applied stamp, the only time at which an expiry can no longer be undone.
+    pub expiry_ms: u64,
     /// Seeds random choices of the reply.
     pub seed: u64,
     /// Whether it counts as a use of the keys.
@@ -324,6 +342,8 @@ pub struct Suspended {
 /// An entry that is being applied.
 pub struct Applying<'e> {
     engine: &'e mut Engine,
+    /// See [`WriteCx::now_ms`].
+    now_ms: u64,
     rng: Rng,
     effects: Effects,
     interests: Interests,
@@ -355,7 +375,8 @@ impl Applying<'_> {
     fn cx(&mut self, db: u16) -> WriteCx<'_> {
         WriteCx {
             db,
-            now_ms: self.engine.last_stamp.now_ms,
+            now_ms: self.now_ms,
+            stamp_ms: self.engine.last_stamp.now_ms,
             version: self.engine.last_stamp.engine_version,
             keyspace: &mut self.engine.keyspace,
             settings: &mut self.engine.settings,
@@ -366,6 +387,16 @@ impl Applying<'_> {
             interests: self.interests,
             in_script: false,
         }
+    }
+
+    /// Makes the rest of the entry a [replay](crate::REPLAY).
+    pub(crate) fn begin_replay(&mut self) {
+        self.now_ms = 0;
+    }
+
+    /// Records why a replay has stopped.
+    pub(crate) fn fail_replay(&mut self, reason: alloc::string::String) {
+        self.effects.replay_error = Some(reason);
     }
 
     /// What runs until [`Applying::end_together`] happens at once for replicas of another kind.
@@ -433,9 +464,13 @@ impl Applying<'_> {
 
     /// Closes the entry.
     pub fn finish(mut self) -> Effects {
+        self.engine.charged_bytes += self.effects.charged;
         self.effects.garbage = self.engine.keyspace.take_garbage();
         let head = (self.engine.term, self.engine.last_stamp.seed);
         self.effects.told.advance(&mut self.engine.feed, head);
+        if let Some(now_ms) = self.effects.time_reset_ms {
+            self.engine.last_stamp.now_ms = now_ms;
+        }
         self.effects
     }
 }

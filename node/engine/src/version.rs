@@ -20,7 +20,7 @@
 use crate::error::CommandError;
 
 /// The newest revision that this release knows.
-pub const VERSION: u32 = 6;
+pub const VERSION: u32 = 7;
 
 /// Replicas compare their states from here on.
 pub const VERIFY: u32 = 2;
@@ -37,8 +37,22 @@ pub const REDIS_8_8: u32 = 4;
 /// Servers of another kind are told what entries do, by all replicas alike.
 pub const FEED: u32 = 5;
 
+/// The stream for Redis replicas has `SELECT` inside `MULTI`, and plain pops for `LMPOP` and `ZMPOP`.
+/// The stream's offset is replicated state, so its bytes must not change for older entries.
+pub const PLAIN_FEED: u32 = 7;
+/// Entries can replay the writes of a Redis master or AOF: see [`crate::REPLAY`].
+pub const REDIS_REPLAY: u32 = 7;
+
 /// Commands follow Redis 8.8 and Valkey 9.1 in corners where they did not before, and some are new.
 pub const FAITHFUL: u32 = 6;
+/// Entries can carry an allocation budget, work on repeated sources is bounded, and `RESTORE` accepts
+/// every stream that commands can produce.
+pub const RESOURCE_LIMITS: u32 = 7;
+
+/// An operator can set the shard's time back.
+pub const TIME_RESET: u32 = 7;
+/// `RESTORE-CHUNKS` and `quoris.config` exist.
+pub const BACKUP_COMMANDS: u32 = 7;
 
 /// What a client is told that asks for something new too early.
 pub const NOT_YET: CommandError = CommandError::fixed(

@@ -26,6 +26,7 @@
 //! entries have done to keys that somebody may wait for. That is one call for an entry, never one for a
 //! command, so the wall costs nothing where it would be felt.
 
+mod admission;
 mod budget;
 mod copying;
 mod dump;
@@ -56,9 +57,10 @@ use quoris_world::{Clock, Entropy, Stop};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use self::admission::Admission;
 pub use self::budget::{Budget, Chore, Spent};
 pub use self::copying::Copied;
-pub use self::dump::{Intake, NotTakenIn, take_in};
+pub use self::dump::{Intake, NotTakenIn, RedisFiles, take_in};
 pub use self::eviction::Eviction;
 pub use self::expiry::Expiry;
 pub use self::frontend::{Frontend, MemoryLimit, ShardOptions};
@@ -70,6 +72,7 @@ pub use self::migration::ShardArrivals;
 pub use self::reclaim::Reclaim;
 pub use self::saves::{Job, Purpose, Record, Saves};
 pub use self::settings::PendingSettings;
+pub use self::time::ResetTimeError;
 use self::time::ShardTime;
 pub use self::verify::Verifying;
 
@@ -111,8 +114,8 @@ pub struct Shard {
     migrating: Migrating,
     is_copying: Cell<bool>,
     time: ShardTime,
-    /// What entries are stamped with instead, while an [`Intake`] holds the time.
-    held_ms: Cell<Option<u64>>,
+    /// Why the last entry that an [`Intake`] proposed has failed.
+    replay_error: Cell<Option<String>>,
     rng: RefCell<Rng>,
     clock: Rc<dyn Clock>,
     journal: Rc<dyn Journal>,
@@ -192,7 +195,7 @@ impl Shard {
             is_copying: Cell::new(false),
             migrating: Migrating::default(),
             time: ShardTime::default(),
-            held_ms: Cell::default(),
+            replay_error: Cell::default(),
             rng: RefCell::new(Rng::new(entropy.next_u64())),
             clock,
             journal,
@@ -220,6 +223,7 @@ impl Shard {
     /// Starts everything that it does on its own account. Its group has started.
     pub fn tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(expiry::run(Rc::clone(self)));
+        tasks.spawn_local(time::run(Rc::clone(self)));
         tasks.spawn_local(eviction::run(Rc::clone(self)));
         tasks.spawn_local(settings::run(Rc::clone(self)));
         tasks.spawn_local(functions::run(Rc::clone(self)));
@@ -313,17 +317,6 @@ impl Shard {
         unix_ms
     }
 
-    /// What the shard's keys expire by at `now`: the time of day, as long as clocks agree.
-    #[inline]
-    pub fn ms_at(&self, now: Instant) -> u64 {
-        self.time.at(now, self.unix_ms(now))
-    }
-
-    /// The shard's time at this moment, which an entry would be stamped with.
-    pub fn now_ms(&self) -> u64 {
-        self.ms_at(Instant::now())
-    }
-
     /// The revision that entries are stamped with: whatever changes what a command does on its
     /// replicas has to ask for it. All members of the shard know it, since they say so, or since it
     /// is in the log already, which is how a leader knows that was started while others are away.
@@ -343,7 +336,6 @@ impl Shard {
     /// The same with a time that [`Shard::now_ms`] has returned a moment ago.
     pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
         self.time.stamped(now_ms);
-        let now_ms = self.held_ms.get().unwrap_or(now_ms);
         let seed = self.rng.borrow_mut().next_u64();
         let engine_version = self.engine_version();
         let stamp = quoris_consensus::Stamp { now_ms, seed, engine_version };

@@ -5,19 +5,23 @@
     reason = "it looks at real processes from outside, where there is no simulated time"
 )]
 
+mod addresses;
 mod backup;
 mod bus;
+mod clocks;
 mod crashes;
 mod failover;
 mod followers;
 mod hosts;
 mod import;
+mod interop;
 mod journal;
 mod members;
 mod moving;
 mod operate;
 mod power;
 mod readers;
+mod recovery;
 mod redirects;
 mod repair;
 mod secret;

@@ -143,7 +143,6 @@ impl Connection<'_> {
 
     /// Reads once and runs what has arrived. True if there may be more to read at once.
     fn poll_receive(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        self.session.permit.set(false);
         if self.session.input_bytes() > 0 {
             return self.poll_receive_more(cx);
         }
@@ -175,7 +174,8 @@ impl Connection<'_> {
             return Poll::Ready(Ok(false));
         };
         self.count(count);
-        let limit = self.gateway.config.borrow().client_query_buffer_limit();
+        self.gateway.shard.note_allocation(count);
+        let limit = self.gateway.query_bytes_max();
         if self.session.input_bytes() > limit {
             self.gateway.close_greedy(self.session);
             return Poll::Ready(Ok(false));
@@ -278,6 +278,8 @@ impl Connection<'_> {
         session.bytes_in.set(session.bytes_in.get() + bytes as u64);
         stats.bytes_in.set(stats.bytes_in.get() + bytes as u64);
         stats.receives.set(stats.receives.get() + 1);
+        // Leadership was confirmed only for the input that had arrived before.
+        session.permit.set(false);
         let now = Instant::now();
         session.active_ms.set(self.gateway.shard.unix_ms(now));
         now

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use quoris_engine::scripting::ReadsBecause;
 use quoris_engine::spec::Flags;
-use quoris_engine::{Args, Command, CommandError, Run};
+use quoris_engine::{Args, Command, CommandError, Run, error};
 use quoris_resp::{Writer, encode_command};
 use tokio::time::Instant;
 
+use super::admission::LARGE_REQUEST;
 use super::chunk::Found;
 use super::route::slot_of;
 use super::silence;
@@ -49,6 +50,8 @@ pub(super) struct Standing {
     pub(super) leads: bool,
     /// Reads may be answered.
     pub(super) reads: bool,
+    /// Something in the selected database may be due to expire.
+    pub(super) has_pending_expiry: bool,
 }
 
 /// Runs the commands that a connection has received by `now`.
@@ -142,7 +145,7 @@ impl<'a> Runner<'a> {
             Run::Write(_) => as_read.is_none(),
             _ => return self.node_command(entry, args, output),
         };
-        match self.verdict(entry, &args, found.prepared.map(|ready| ready.slot), writes) {
+        match self.verdict_to_run(entry, &args, found.prepared.map(|ready| ready.slot), writes) {
             Verdict::Here => {}
             Verdict::Refuse(error) => return self.refuse(entry, &error, output),
             Verdict::Wait(hold) => return Step::Stop(hold),
@@ -159,6 +162,14 @@ impl<'a> Runner<'a> {
                 return Step::Stop(Hold::Batch);
             }
             flush::end_batch(self.gateway);
+        }
+        let request_bytes = found.end - found.start;
+        if writes && (entry.needs_budget || request_bytes > LARGE_REQUEST) {
+            match self.admit_command(entry, &args, request_bytes) {
+                Verdict::Here => {}
+                Verdict::Refuse(error) => return self.refuse(entry, &error, output),
+                Verdict::Wait(hold) => return Step::Stop(hold),
+            }
         }
         self.ran += 1;
         self.last = Some(number);
@@ -223,11 +234,13 @@ impl<'a> Runner<'a> {
     }
 
     pub(super) fn standing(&mut self) -> Standing {
-        let Runner { gateway, now, .. } = *self;
+        let Runner { gateway, session, now, now_ms, .. } = *self;
         *self.standing.get_or_insert_with(|| {
             let group = gateway.shard.joined().expect("the group starts before the first client");
             let leads = gateway.takes_writes(&group) && gateway.shard.is_fit();
-            Standing { leads, reads: leads && group.can_read(now) }
+            let has_pending_expiry =
+                gateway.shard.engine.borrow().has_pending_expiry(session.db.get(), now_ms);
+            Standing { leads, reads: leads && group.can_read(now), has_pending_expiry }
         })
     }
 
@@ -250,8 +263,8 @@ impl<'a> Runner<'a> {
         let (session, db) = (self.session, self.session.db.get());
         self.gateway.observed(&Ran { session, entry, args, db, time: None });
         let engine = self.gateway.shard.engine.borrow();
-        let waiter =
-            Waiter::new(entry, &args, self.session.db.get(), (&engine, self.now, self.now_ms));
+        let expiry_ms = self.gateway.expiry_ms(self.now_ms);
+        let waiter = Waiter::new(entry, &args, db, (&engine, self.now, expiry_ms));
         self.gateway.let_wait(self.session, waiter, None);
         Step::Done(Hold::Blocked)
     }
@@ -272,7 +285,8 @@ impl<'a> Runner<'a> {
         if let Some(command) = entry.as_read {
             return self.read_script(db, entry, command, args, output);
         }
-        let mut reply = Writer::new(output, self.session.protocol.get());
+        let limit = self.gateway.shard.output_bytes_max();
+        let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let at = self.gateway.read_at(self.session, entry, db, self.now_ms);
         self.tally.before(entry);
         let result = self.gateway.shard.engine.borrow().read(at, entry.command, args, &mut reply);
@@ -323,7 +337,7 @@ impl<'a> Runner<'a> {
         let verdict = match entry.role {
             _ if entry.keys == Keys::None => Verdict::Here,
             Role::Watch if self.session.is_in_multi() => Verdict::Here,
-            Role::Watch => self.verdict(entry, &args, None, false),
+            Role::Watch => self.verdict_to_run(entry, &args, None, false),
             _ if takes_keys => self.verdict(entry, &args, None, true),
             _ => self.channel_verdict(entry, &args),
         };
@@ -340,10 +354,12 @@ impl<'a> Runner<'a> {
         self.session.last_command.set(self.last);
         let db = self.session.db.get();
         let mark = output.len();
-        let mut reply = Writer::new(output, self.session.protocol.get());
+        let limit = self.gateway.shard.output_bytes_max();
+        let mut reply = Writer::new(output, self.session.protocol.get()).with_limit(limit);
         let mut cx = NodeCx { gateway: self.gateway, session: self.session };
         self.tally.before(entry);
         let outcome = handler(&mut cx, args, &mut reply);
+        let outcome = if reply.is_truncated() { Err(error::REPLY_TOO_LARGE) } else { outcome };
         let time = self.tally.after(entry);
         self.gateway.observed(&Ran { session: self.session, entry, args, db, time });
         // It may have changed what the next one sees.

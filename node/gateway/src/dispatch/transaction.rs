@@ -8,7 +8,7 @@ use quoris_resp::{Writer, encode_command, parse_i64};
 use super::chunk::Found;
 use super::route::slot_of;
 use super::run::{Runner, Step, Verdict};
-use super::silence;
+use super::{OUTPUT_PAUSE, silence};
 use crate::commands::config::{SETTING_COMMAND, as_replicated_write};
 use crate::flush;
 use crate::registry::{Entry, Handler, Keys, NodeCx, Role};
@@ -120,12 +120,14 @@ impl Runner<'_> {
         }
         transaction.is_held |= is_held;
         transaction.needs_room |= kind == Kind::Write && entry.has(Flags::DENYOOM);
+        transaction.needs_budget |= kind == Kind::Write && entry.needs_budget;
         if entry.role == Role::Select {
             let count = config.databases() as u16;
             let number = parse_i64(&args[1]).and_then(|number| u16::try_from(number).ok());
             transaction.selects = number.filter(|number| *number < count).or(transaction.selects);
         }
-        transaction.bytes() > config.client_query_buffer_limit()
+        self.gateway.shard.note_allocation(found.end - found.start);
+        transaction.bytes() > self.gateway.query_bytes_max()
     }
 
     /// Answers a command that cannot be queued; EXEC will fail.
@@ -193,6 +195,10 @@ impl Runner<'_> {
             Verdict::Here => self.verdict_on_conditions(&conditions, transaction.slot(), writes),
             other => other,
         };
+        let verdict = match verdict {
+            Verdict::Here if !writes => self.verdict_on_expiry_in(transaction),
+            other => other,
+        };
         drop(kept);
         match verdict {
             Verdict::Here if needs_room && self.gateway.shard.is_out_of_memory() => {
@@ -238,6 +244,13 @@ impl Runner<'_> {
                     return self.abort(Some(entry), &replies::exec_aborted(&error), output);
                 }
             }
+        }
+        match self.admit_transaction() {
+            Verdict::Here => {}
+            Verdict::Refuse(error) => {
+                return self.abort(Some(entry), &replies::exec_aborted(&error), output);
+            }
+            Verdict::Wait(hold) => return Step::Stop(hold),
         }
         let transaction = self.session.transaction.take().expect("it is still there");
         self.gateway.unwatch(self.session);
@@ -316,7 +329,7 @@ impl Runner<'_> {
 
     /// Judges by the conditions of EXEC whether it runs, and whether that depends on the time.
     fn judge_conditions(
-        &self,
+        &mut self,
         conditions: &Conditions,
         writes: bool,
         now_ms: u64,
@@ -324,13 +337,20 @@ impl Runner<'_> {
         if self.has_batch {
             return Ok((Judgement::Wait(Hold::Batch), false));
         }
-        if writes && self.may_change(conditions.keys()) {
+        let decides_expiry = self.decides_expiry();
+        let engine = self.gateway.shard.engine.borrow();
+        let wait = if writes && self.may_change(conditions.keys()) {
+            Some(Hold::InFlight)
+        } else {
+            (decides_expiry && conditions.has_pending_expiry(&engine, now_ms))
+                .then_some(Hold::Expiry)
+        };
+        if let Some(hold) = wait {
             // As for watched keys: a transaction that has not run has done nothing wrong.
             let too_long = self.has_waited_too_long();
-            let wait = Judgement::Wait(Hold::InFlight);
-            return Ok((if too_long { Judgement::Changed } else { wait }, false));
+            return Ok((if too_long { Judgement::Changed } else { Judgement::Wait(hold) }, false));
         }
-        let (hold, expire) = conditions.hold(&self.gateway.shard.engine.borrow(), now_ms)?;
+        let (hold, expire) = conditions.hold(&engine, self.gateway.expiry_ms(now_ms))?;
         Ok((if hold { Judgement::Unchanged } else { Judgement::Changed }, expire))
     }
 
@@ -363,6 +383,9 @@ impl Runner<'_> {
                 self.tally.before(entry);
                 run_node(self.gateway, self.session, entry, request.args, output);
                 self.tally.after(entry);
+            }
+            if output.len() > OUTPUT_PAUSE {
+                self.gateway.check_output(self.session, output);
             }
         }
         self.session.leave_exec();

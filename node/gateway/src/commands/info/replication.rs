@@ -54,10 +54,18 @@ fields! { FIELDS:
         Role::Leader => "leader",
         Role::Stopped => "stopped",
     },
+    "quoris_stream_id" => |facts| {
+        facts.gateway.shard.engine.borrow().feed().map_or("none", |feed| feed.name()).to_owned()
+    },
     "quoris_stream_offset" => |facts| {
         facts.gateway.shard.engine.borrow().feed().map_or(0, |feed| feed.end)
     },
     "quoris_draining" => |facts| facts.gateway.cluster().is_drained(),
+    "quoris_clock_skew_ms" => |facts| {
+        let skew = facts.gateway.shard.clock_skew();
+        Maybe(skew.map(|skew| skew.quorum_offset_ms().saturating_neg().to_string()))
+    },
+    "quoris_time_ahead_ms" => |facts| facts.gateway.shard.time_ahead_ms(),
     "quoris_term" => |facts| facts.status.standing.term,
     "quoris_voters" => |facts| facts.status.standing.voters.len(),
     "quoris_learners" => |facts| facts.status.standing.learners.len(),
