@@ -29,7 +29,7 @@ use crate::{
     wire::{Connection, Read as _, is_transient},
 };
 
-/// Between two acknowledgements, and two attempts to connect.
+/// Between two acknowledgements.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Between two questions whether everything was told, or whether it is about to be.
 const PING: Duration = Duration::from_millis(50);
