@@ -12,7 +12,9 @@ use std::{
     sync::Arc,
 };
 
-use quoris_storage::{DataDir, Disk, Log, LogError, LogOptions, RealDisk, SnapshotMeta, Snapshots};
+use quoris_storage::{
+    DataDir, Disk, Log, LogError, LogOptions, RealDisk, SnapshotMeta, Snapshots, Watermark,
+};
 use serde_json::json;
 
 use crate::{
@@ -32,6 +34,9 @@ pub async fn run(args: &Repair) -> Outcome {
     let password = args.access.password.as_deref();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data = open(&disk, &args.dir)?;
+    if args.accept_loss {
+        return accept_loss(&*disk, &data, args);
+    }
     let survey = survey::take(&args.node, password).await?;
     let is_mine = |shard: &&Shard| shard.members.iter().any(|it| it.id == data.node_id());
     let shard = survey.view.shards.iter().find(is_mine).ok_or_else(|| {
@@ -69,10 +74,28 @@ pub async fn run(args: &Repair) -> Outcome {
     if let Some(aside) = aside {
         let aside = aside.display();
         say(format_args!(
-            "{aside}: the log, which was damaged or not the shard's; it is needed no more"
+            "{aside}: the old log, which was damaged or had diverged from the shard's; writes that \
+             the shard has lost can be listed with `cluster-cli log print`"
         ));
     }
     say("nothing else was changed: start the node");
+    Ok(())
+}
+
+/// Marks both groups so that the next start skips recovery.
+fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> Outcome {
+    for path in data.watermarks() {
+        let marked = Watermark::open(disk, &path).and_then(|watermark| {
+            watermark.update(|marks| marks.accepts_loss = true);
+            watermark.sync(|_| Ok(()))
+        });
+        marked.map_err(|error| Failure::unfinished(format!("{}: {error}", path.display())))?;
+    }
+    if args.output.json {
+        say(json!({ "accepts_loss": true }));
+    } else {
+        say("at its next start the node votes with the state it has left; writes may be lost");
+    }
     Ok(())
 }
 

@@ -375,6 +375,10 @@ pub struct Repair {
     /// Any other node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
+    /// Contact no other node; let this one start and vote with the state it has left. Acknowledged
+    /// writes may be lost
+    #[arg(long)]
+    pub accept_loss: bool,
     #[command(flatten)]
     pub access: Access,
     #[command(flatten)]

@@ -2,8 +2,9 @@
 //! has ceased to answer, and what has changed in the topology.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use quoris_consensus::GroupHandle;
+use quoris_consensus::{GroupHandle, IntegrityEvent};
 use quoris_topology::format::Liveness;
 use quoris_topology::migration::Phase;
 use quoris_topology::{Migration, NodeId, SLOT_COUNT, ShardId, Slot, Topology};
@@ -26,6 +27,33 @@ pub(super) struct Silent {
 
 /// Those that do not answer.
 pub(super) type Missing = BTreeMap<NodeId, Silent>;
+
+/// Records a group's losses and recoveries for as long as the node runs.
+pub(super) async fn note_integrity(cluster: Rc<Cluster>, group: GroupHandle) {
+    let (mut events, mut noted) = (group.integrity_events(), 0);
+    loop {
+        let new = events.borrow_and_update()[noted..].to_vec();
+        noted += new.len();
+        for event in new {
+            let group = group.group().to_string();
+            cluster.journal.note(match event {
+                IntegrityEvent::StateLost { reason } => Event::StateLost { group, reason },
+                IntegrityEvent::CaughtUp => Event::CaughtUp { group },
+                IntegrityEvent::Preserved { path, were_committed } => {
+                    let path = path.display().to_string();
+                    if were_committed {
+                        Event::WritesLost { path }
+                    } else {
+                        Event::EntriesDiscarded { path }
+                    }
+                }
+            });
+        }
+        if events.changed().await.is_err() {
+            return;
+        }
+    }
+}
 
 impl Cluster {
     /// This node has been elected, and answers for its shard.

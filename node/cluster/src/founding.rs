@@ -31,7 +31,7 @@ impl Cluster {
 
 async fn found_group(group: &GroupHandle, voters: &[NodeId]) -> Result<(), GroupError> {
     let status = group.status();
-    if status.last_index.is_some() || status.snapshot.is_some() {
+    if group.is_recovering() || status.last_index.is_some() || status.snapshot.is_some() {
         return Ok(());
     }
     let voters = voters.iter().map(NodeId::raft_id).collect();

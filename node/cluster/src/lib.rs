@@ -282,6 +282,7 @@ impl Cluster {
         self.tasks.spawn(leaders::follow_shard(Rc::clone(self), shard.clone()));
         self.tasks.spawn(balance::keep_balance(Rc::clone(self), shard));
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
+            self.tasks.spawn(chronicle::note_integrity(Rc::clone(self), group.clone()));
             self.tasks.spawn(drain::keep_drained(Rc::clone(self), group));
         }
         self.tasks.spawn(own_address::keep_recorded(Rc::clone(self)));
@@ -297,6 +298,8 @@ impl Cluster {
             timing,
             durability: consensus::Durability::Always,
             log: LogKind::Meta,
+            data_dir: self.dir.clone(),
+            has_replicas: !self.is_alone(),
             // For nodes that are a little behind.
             sizes: Sizes { snapshot_after: SNAPSHOT_LOG_BYTES, kept: SNAPSHOT_LOG_BYTES / 16 },
         }

@@ -63,7 +63,7 @@
 //! metadata store. A vote is always synced before it is sent, whatever the
 //! durability of entries: with `everysec` or `no` a power cut may lose
 //! acknowledged entries, but never elects two leaders in a term. How far the
-//! log is committed is not stored. After a restart a node applies its snapshot
+//! log is committed is stored only as a hint for [`integrity`]. After a restart a node applies its snapshot
 //! and waits for a leader to tell it how much of its log counts.
 //!
 //! When a disk fails, the group stops: it acknowledges nothing more, loses its
@@ -120,6 +120,7 @@ mod fault;
 mod group;
 mod growth;
 mod image;
+mod integrity;
 mod lease;
 mod log;
 mod machine;
@@ -151,6 +152,7 @@ pub use group::{
 };
 pub use growth::Sizes;
 pub use image::{Check, Load, Whole};
+pub use integrity::IntegrityEvent;
 pub use machine::{Machine, Progress};
 pub use network::peers::Peers;
 pub use outcome::{Outcome, Outcomes};

@@ -25,12 +25,17 @@ pub(crate) struct Quarantine(Arc<Inner>);
 struct Inner {
     is_in_force: AtomicBool,
     stands_back: AtomicBool,
+    is_recovering: AtomicBool,
 }
 
 impl Quarantine {
     pub(crate) fn new(in_force: bool) -> Self {
         let is_in_force = AtomicBool::new(in_force);
-        Self(Arc::new(Inner { is_in_force, stands_back: AtomicBool::new(false) }))
+        Self(Arc::new(Inner {
+            is_in_force,
+            stands_back: AtomicBool::new(false),
+            is_recovering: AtomicBool::new(false),
+        }))
     }
 
     pub(crate) fn is_in_force(&self) -> bool {
@@ -46,7 +51,16 @@ impl Quarantine {
         self.0.stands_back.store(does, Ordering::Relaxed);
     }
 
+    /// Whether the node has lost state and not caught up: see [`crate::integrity`].
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.0.is_recovering.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_recovering(&self, is_recovering: bool) {
+        self.0.is_recovering.store(is_recovering, Ordering::Relaxed);
+    }
+
     pub(crate) fn may_campaign(&self) -> bool {
-        !self.is_in_force() && !self.0.stands_back.load(Ordering::Relaxed)
+        !self.is_recovering() && !self.is_in_force() && !self.0.stands_back.load(Ordering::Relaxed)
     }
 }

@@ -144,6 +144,7 @@ fn run_node<S: Future<Output = ()> + 'static>(
 fn open_world(config: &Config) -> Result<World<Tcp>, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let data = DataDir::open(&disk, config.dir(), SystemEntropy.next_id())?;
+    data.rename_if_emptied(&*disk, SystemEntropy.next_id())?;
     let meta = open_meta(&disk, &data, Compaction::Thread)?;
     let clock: Rc<dyn Clock> = Rc::new(SystemClock);
     let journal = Keeper::new(data.path().join("journal"), Rc::clone(&clock));

@@ -289,8 +289,12 @@ fn remedy(gateway: &Gateway, dir: &Path) -> String {
 }
 
 fn group_options(gateway: &Gateway) -> GroupOptions {
-    let config = gateway.config.borrow();
+    let (config, cluster) = (gateway.config.borrow(), gateway.cluster());
+    let topology = cluster.topology();
+    let shard = topology.shard(cluster.formation().shard().id);
     GroupOptions {
+        data_dir: config.dir().to_owned(),
+        has_replicas: shard.is_some_and(|shard| shard.members.len() > 1) || cluster.is_removed(),
         group: gateway.identity.shard_group(),
         cluster_id: gateway.identity.cluster.clone(),
         raft_id: gateway.identity.raft_id(),

@@ -55,7 +55,7 @@ impl Shard {
             self.verifying.hurry();
             return false;
         }
-        if engine.is_writing_snapshot() || self.verifying.is_wrong() {
+        if engine.is_writing_snapshot() || self.verifying.is_wrong() || self.is_recovering() {
             return false;
         }
         engine.begin_copy(self.frontend().options().compresses_snapshots);

@@ -273,6 +273,11 @@ impl Shard {
         self.joined().is_some_and(|group| group.is_leader())
     }
 
+    /// Whether this node has lost state and has not caught up yet.
+    pub fn is_recovering(&self) -> bool {
+        self.joined().is_some_and(|group| group.is_recovering())
+    }
+
     /// Whether entries have to reach other nodes before they commit.
     pub fn has_followers(&self) -> bool {
         self.joined().is_some_and(|group| group.has_other_voters())

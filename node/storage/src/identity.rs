@@ -12,12 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskLock, read_file, replace_file};
+use crate::watermark::Watermark;
 
 const ID_FILE: &str = "node.id";
 const LOCK_FILE: &str = "lock";
 
-/// Things that only a node that has an identity makes.
-const CONTENT: [&str; 4] = ["aof", "meta", "snapshots", "formation"];
+/// Things that only a node that has an identity makes, the metadata first.
+const CONTENT: [&str; 6] =
+    ["meta", "aof", "snapshots", "formation", Watermark::SHARD, Watermark::TOPOLOGY];
 
 /// Why a data directory was refused.
 #[derive(Debug, thiserror::Error)]
@@ -104,6 +106,45 @@ impl DataDir {
         let id = create_id(disk, &self.path.join(ID_FILE), new_id)?;
         self.node_id.replace(id);
         Ok(())
+    }
+
+    /// Whether the directory holds anything that a node only creates once it has metadata.
+    ///
+    /// # Errors
+    /// Returns the I/O error.
+    pub fn has_state(&self, disk: &dyn Disk) -> io::Result<bool> {
+        for name in &CONTENT[1..] {
+            if disk.exists(&self.path.join(name))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Gives the node the ID `new_id` if its old ID is all that is left of it. Its peers may still
+    /// count on the votes and log entries of the old one.
+    ///
+    /// # Errors
+    /// [`IdentityError::Io`].
+    pub fn rename_if_emptied(
+        &self,
+        disk: &dyn Disk,
+        new_id: [u8; 20],
+    ) -> Result<(), IdentityError> {
+        let is_emptied = || {
+            let has_meta = disk.exists(&self.meta())? && !disk.list(&self.meta())?.is_empty();
+            Ok(!self.is_new && !has_meta && !self.has_state(disk)?)
+        };
+        if is_emptied().map_err(io_error("list the directory", &self.path))? {
+            tracing::warn!(old_id = self.node_id(), "only node.id is left; starting as a new node");
+            self.rename_node(disk, new_id)?;
+        }
+        Ok(())
+    }
+
+    /// The watermark files of the shard group and the topology group.
+    pub fn watermarks(&self) -> [PathBuf; 2] {
+        [Watermark::SHARD, Watermark::TOPOLOGY].map(|name| self.path.join(name))
     }
 
     /// Whether the identity was created by this opening.

@@ -43,6 +43,7 @@ pub mod meta;
 pub mod snapshots;
 pub mod sync;
 pub mod utc;
+pub mod watermark;
 
 pub use contain::{contain_panics, contained};
 pub use disk::{
@@ -61,3 +62,4 @@ pub use snapshots::{
     PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
 pub use sync::{SyncTicket, Syncer, Unsynced};
+pub use watermark::{Marks, Position, SavedVote, Watermark};

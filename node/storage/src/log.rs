@@ -76,6 +76,7 @@ mod segment;
 mod stretch;
 mod tail;
 mod watermark;
+mod terms;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -100,6 +101,7 @@ use self::segment::{Segment, Spare};
 use crate::disk::Disk;
 use crate::frame::Place;
 use crate::sync::{SyncState, SyncTicket};
+use crate::watermark::{Generation, Position, Watermark};
 
 /// The write buffer shrinks back to this after a larger append.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
@@ -156,6 +158,10 @@ pub struct Log {
     /// The last truncation's position in that count.
     truncated: u64,
     sync: Arc<SyncState>,
+    generation: Generation,
+    /// What [`Log::term_starts`] knew about entries that have been purged since opening.
+    purged_term_starts: Vec<Position>,
+    was_torn: bool,
 }
 
 /// Another log may be opened there at once.
@@ -200,7 +206,37 @@ impl Log {
             written,
             truncated: if found.truncated { written } else { 0 },
             sync,
+            generation: Generation::default(),
+            purged_term_starts: Vec::new(),
+            was_torn: found.was_torn,
         })
+    }
+
+    /// Whether [`Log::open`] cut off an incomplete record at the end.
+    pub fn was_torn(&self) -> bool {
+        self.was_torn
+    }
+
+    /// Keeps `watermark` up to date from now on. To be called once, after it has been compared with
+    /// the log.
+    ///
+    /// # Errors
+    /// [`LogError::Io`].
+    pub fn attach(&mut self, watermark: Watermark) -> Result<(), LogError> {
+        self.generation = watermark.generation();
+        if watermark.marks().durable.is_none() {
+            self.sync_now()?;
+        }
+        if let Some((index, term)) = self.last.filter(|_| self.unsynced_bytes() == 0) {
+            watermark.raise(Position { term, index });
+        }
+        assert!(self.sync.watermark.set(watermark).is_ok(), "a log has one watermark");
+        self.set_relaxed(self.relaxed);
+        Ok(())
+    }
+
+    fn sync_now(&self) -> Result<(), LogError> {
+        self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))
     }
 
     /// Removes the log in `dir`, durably; what a crash leaves of it is its
@@ -226,6 +262,9 @@ impl Log {
     /// segment; on the way back not before tickets have made nearly everything durable.
     pub fn set_relaxed(&mut self, relaxed: bool) {
         self.relaxed = relaxed;
+        if let Some(watermark) = self.sync.watermark.get() {
+            watermark.update(|marks| marks.is_relaxed = relaxed);
+        }
     }
 
     /// The last position, or the purged one if nothing comes after it.
@@ -286,6 +325,7 @@ impl Log {
         self.check_usable()?;
         self.check_order(records)?;
         self.roll_if_due(first.index)?;
+        let was_empty = self.last.is_none();
         let Segment { life: file, len: mut offset, base, .. } = *self.newest();
         self.buffer.clear();
         let late_bytes = self.late_bytes();
@@ -309,6 +349,10 @@ impl Log {
             self.cache.push(record.clone(), written);
             self.last = Some((index, term));
         }
+        if was_empty && self.relaxed && self.sync.watermark.get().is_some() {
+            // Even if nothing else is ever synced, the watermark then shows that there was a log.
+            self.sync_now()?;
+        }
         Ok(())
     }
 
@@ -331,9 +375,15 @@ impl Log {
             return Err(LogError::OutOfOrder { path, expected, got: void });
         }
         let keeper = self.segments.iter().rposition(|it| it.first < void).unwrap_or(0);
-        self.write_truncation(keeper, void)?;
         let kept = void.checked_sub(1).and_then(|kept| Some((kept, self.term_of(kept)?)));
-        self.last = kept.or(self.purged);
+        let kept = kept.or(self.purged);
+        if let Some(watermark) = self.sync.watermark.get() {
+            let lowered = watermark.lower(kept.map(|(index, term)| Position { term, index }));
+            self.generation = watermark.generation();
+            lowered.map_err(LogError::io("lower the watermark", &self.dir))?;
+        }
+        self.write_truncation(keeper, void)?;
+        self.last = kept;
         self.index.truncate(void);
         self.cache.truncate(void);
         self.remove_after(keeper)
@@ -370,6 +420,10 @@ impl Log {
         let covered =
             if is_all { self.segments.len() } else { recover::covered(&self.segments, index) };
         let relaxed = self.segments.get(covered).is_some_and(|oldest| oldest.relaxed);
+        let mut starts = self.term_starts();
+        let continues = self.term_of(index) == Some(term);
+        starts.retain(|start| continues && start.index <= index);
+        self.purged_term_starts = starts;
         self.purged = Some((index, term));
         self.cache.purge(index);
         self.index.purge(index);
@@ -413,7 +467,7 @@ impl Log {
     /// A claim check for everything appended so far: durable once it has run.
     pub fn sync_ticket(&self) -> SyncTicket {
         let file = self.segments.last().map(|newest| newest.file.clone());
-        SyncTicket::new(file, self.written, self.sync.clone())
+        SyncTicket::new(file, self.written, self.sync.clone()).ending_at(self.last, self.generation)
     }
 
     /// Bytes appended that no finished sync covers.

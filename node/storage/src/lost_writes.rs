@@ -41,6 +41,27 @@ pub struct Discarded<'a> {
     pub snapshot: Option<SnapshotFile>,
 }
 
+impl Discarded<'_> {
+    /// Whether any entry that `read` returns from the index `first` on matches.
+    ///
+    /// # Errors
+    /// Returns the error of `read`.
+    pub fn any(
+        read: &dyn Fn(u64) -> io::Result<Vec<Record>>,
+        mut first: u64,
+        matches: impl Fn(&Record) -> bool,
+    ) -> io::Result<bool> {
+        loop {
+            let records = read(first)?;
+            let Some(last) = records.last() else { return Ok(false) };
+            first = last.index + 1;
+            if records.iter().any(&matches) {
+                return Ok(true);
+            }
+        }
+    }
+}
+
 impl LostWrites {
     /// Name prefix of copies with acknowledged writes. Only an operator removes these.
     pub const ACKNOWLEDGED: &str = "acknowledged-";

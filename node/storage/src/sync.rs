@@ -14,6 +14,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::log::{Late, SegmentFile};
+use crate::watermark::{Generation, Position, Watermark};
 
 /// What a log and its tickets know together.
 #[derive(Debug, Default)]
@@ -26,6 +27,8 @@ pub(crate) struct SyncState {
     late: Mutex<VecDeque<Arc<Late>>>,
     /// Held by whoever writes or syncs them.
     paying: Mutex<()>,
+    /// Raised after every sync, if the log has one.
+    pub watermark: OnceLock<Watermark>,
 }
 
 impl SyncState {
@@ -127,6 +130,8 @@ pub struct SyncTicket {
     file: Option<Arc<SegmentFile>>,
     position: u64,
     state: Arc<SyncState>,
+    /// The last record that it covers, as `(index, term)`.
+    last: Option<((u64, u64), Generation)>,
 }
 
 impl SyncTicket {
@@ -135,7 +140,12 @@ impl SyncTicket {
         position: u64,
         state: Arc<SyncState>,
     ) -> SyncTicket {
-        SyncTicket { file, position, state }
+        SyncTicket { file, position, state, last: None }
+    }
+
+    /// The same ticket, which raises the watermark to `last` when it has run.
+    pub(crate) fn ending_at(self, last: Option<(u64, u64)>, generation: Generation) -> SyncTicket {
+        SyncTicket { last: last.map(|last| (last, generation)), ..self }
     }
 
     /// Makes durable what the ticket covers; at once if that has been done.
@@ -152,6 +162,11 @@ impl SyncTicket {
         self.write()?;
         match self.state.pay().and_then(|()| file.sync()) {
             Ok(()) => {
+                if let Some(watermark) = self.state.watermark.get()
+                    && let Some(((index, term), generation)) = self.last
+                {
+                    watermark.raise_in(generation, Position { term, index });
+                }
                 self.state.reached(self.position);
                 Ok(())
             }

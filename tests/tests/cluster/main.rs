@@ -16,6 +16,7 @@ mod hosts;
 mod import;
 mod interop;
 mod journal;
+mod lost_state;
 mod members;
 mod moving;
 mod operate;

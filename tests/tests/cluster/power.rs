@@ -99,6 +99,8 @@ fn a_node_with_writes_that_the_majority_has_forgotten_stops_and_is_repaired() {
 
     let stopped = cluster.nodes[ahead].run_to_end();
     assert!(format!("{stopped:?}").contains("writes that its shard has lost"), "{stopped:?}");
+    let preserved = super::wiped::lost_writes(&cluster.nodes[ahead]);
+    assert!(preserved.matches("SET key lost").count() >= 50, "{preserved}");
     let (dir, other) = (cluster.nodes[ahead].data(), cluster.nodes[leader].address());
     cli(&["repair", dir.to_str().expect("it is text"), &other.to_string()]).success();
     follows(&mut cluster, ahead, leader);

@@ -27,7 +27,7 @@ pub(super) fn preserve_writes(
     let snapshots =
         Snapshots::open(Arc::clone(disk), &data.snapshots(), &own_shard(me).to_string());
     let snapshot = snapshots?.latest()?;
-    if snapshot.is_none() && !has_client_writes(&read)? {
+    if snapshot.is_none() && !Discarded::any(&read, 0, is_client_write)? {
         return Ok(None);
     }
     let discarded = Discarded { reason: REASON, first: 0, read: &read, snapshot };
@@ -39,18 +39,6 @@ pub(super) fn preserve_writes(
          list them with `cluster-cli log print`"
     );
     Ok(Some(path))
-}
-
-fn has_client_writes(read: &dyn Fn(u64) -> io::Result<Vec<Record>>) -> io::Result<bool> {
-    let mut next = 0;
-    loop {
-        let records = read(next)?;
-        let Some(last) = records.last() else { return Ok(false) };
-        next = last.index + 1;
-        if records.iter().any(is_client_write) {
-            return Ok(true);
-        }
-    }
 }
 
 /// The entries that a node proposes by itself start with a command named `quoris.*`.

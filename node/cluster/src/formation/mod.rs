@@ -425,6 +425,12 @@ fn begin_anew(
 }
 
 fn wipe_files(disk: &dyn Disk, data: &DataDir) -> Result<(), FormationError> {
+    for path in data.watermarks() {
+        if disk.exists(&path).map_err(io_error("look for the file", &path))? {
+            disk.remove_file(&path).map_err(io_error("remove the file", &path))?;
+        }
+    }
+    disk.sync_dir(data.path()).map_err(io_error("sync the directory", data.path()))?;
     for dir in [data.aof(), data.snapshots()] {
         if !disk.exists(&dir).map_err(io_error("look for the directory", &dir))? {
             continue;

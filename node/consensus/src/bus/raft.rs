@@ -50,11 +50,13 @@ impl Raft for RaftService {
         let first = inbound.message().await?;
         let mut first = first.ok_or_else(|| Status::invalid_argument("nothing was sent"))?;
         let member = self.groups.find(first.route.take())?;
+        meet_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take()).await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
         let Member { raft, scope, left, lease, clock, .. } = member.clone();
         let requests = pieces::whole(messages).map(move |request| {
             member.heard.note();
             let request = decode_append(request?)?;
+            member.integrity.observe_commit(request.vote, request.leader_commit);
             let entries = request.entries.iter().map(|entry| entry.log_id);
             check_history(&member, request.vote, request.prev_log_id.into_iter().chain(entries))?;
             Ok(request)
@@ -113,6 +115,7 @@ impl Raft for RaftService {
         };
         let member = self.groups.find(header.route.take())?;
         let vote = codec::vote_from_wire(header.vote)?;
+        meet_leader(&member, vote, header.view.take()).await?;
         let meta = SnapshotMeta {
             last_log_id: header.last.map(codec::log_id_from_wire),
             last_membership: codec::stored_membership_from_wire(
@@ -135,6 +138,9 @@ impl Raft for RaftService {
     ) -> Result<Response<wire::TransferLeaderReply>, Status> {
         let request = request.into_inner();
         let member = self.groups.find(request.route)?;
+        if request.to_node == member.me {
+            refuse_if_recovering(&member)?;
+        }
         let transfer = TransferLeaderRequest::new(
             codec::vote_from_wire(request.from_leader)?,
             request.to_node,
@@ -163,6 +169,21 @@ impl Raft for RaftService {
         let chunks = snapshot::chunks(header, found.snapshot, offload).map(Ok);
         Ok(Response::new(Box::pin(chunks.take_until(turned_true(member.left)))))
     }
+}
+
+async fn meet_leader(
+    member: &Member,
+    leader: Vote,
+    view: Option<wire::LeaderView>,
+) -> Result<(), Status> {
+    member.integrity.meet_leader(leader, view).await.map_err(unavailable)
+}
+
+fn refuse_if_recovering(member: &Member) -> Result<(), Status> {
+    if member.quarantine.is_recovering() {
+        return Err(Status::unavailable("this node has lost state and has not caught up yet"));
+    }
+    Ok(())
 }
 
 /// Stops the group if its leader has other entries where this node has applied some already.
@@ -226,6 +247,7 @@ impl RaftService {
         request: wire::VoteRequest,
     ) -> Result<(Member, VoteRequest<TypeConfig>), Status> {
         let member = self.groups.find(request.route)?;
+        refuse_if_recovering(&member)?;
         if member.quarantine.is_in_force() && !request.leadership_transfer {
             return Err(Status::unavailable("restarted: older leases may still run"));
         }

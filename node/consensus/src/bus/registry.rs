@@ -13,6 +13,7 @@ use super::Heard;
 use super::incoming::Incoming;
 use crate::clock::NodeClock;
 use crate::fault::Fault;
+use crate::integrity::Integrity;
 use crate::quarantine::Quarantine;
 use crate::runtime::Scope;
 use crate::types::{GroupId, Raft, RaftId};
@@ -41,6 +42,7 @@ pub(crate) struct Member {
     pub(crate) scope: Scope,
     /// A snapshot that is being received.
     pub(crate) incoming: Incoming,
+    pub(crate) integrity: Arc<Integrity>,
     pub(crate) heard: Heard,
     pub(crate) fault: Fault,
     /// Turns true when the group leaves the registry.

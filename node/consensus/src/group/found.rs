@@ -19,6 +19,9 @@ impl GroupOptions {
     /// The operating system's.
     pub fn has_past(&self, disk: &dyn Disk) -> io::Result<bool> {
         let LogKind::Segments { log_dir, snapshot_dir, .. } = &self.log else { return Ok(true) };
+        if disk.exists(&self.watermark_path())? {
+            return Ok(true);
+        }
         for dir in [log_dir, snapshot_dir] {
             // What a crash left half written is not the past yet.
             let is_whole = |name: &String| {

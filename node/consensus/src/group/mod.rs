@@ -30,12 +30,13 @@ use tokio::time::Instant;
 
 pub use self::copy::CopyWriter;
 pub use self::members::{Step, Wanted};
-use self::options::Store;
+pub(crate) use self::options::Store;
 pub use self::options::{GroupOptions, LogKind};
 pub use self::status::{GroupStatus, Role, Standing};
 use crate::archiving::{ArchiveBoard, Archiving};
 use crate::bus::{Heard, Registration};
 use crate::clock::{ClockSkew, FollowerClocks, NodeClock};
+use crate::integrity::{Integrity, IntegrityEvent};
 use crate::lease::Lease;
 use crate::quarantine::Quarantine;
 use crate::runtime::Scope;
@@ -73,6 +74,12 @@ pub enum GroupError {
     /// Entries are missing between the newest snapshot that is whole and the log.
     #[error("{0}")]
     Gap(String),
+    /// A part of the data directory is missing or outdated, and there is no replica to catch up from.
+    #[error(
+        "state has been lost: {0}. This node has no replica: restore the directory from a backup, \
+         or, if some data is left, start with that after cluster-cli repair --accept-loss"
+    )]
+    LostState(String),
     /// The group has stopped.
     #[error("the group has stopped: {0}")]
     Stopped(String),
@@ -96,6 +103,7 @@ struct Inner {
     scope: Scope,
     beats: beats::Beats,
     quarantine: Quarantine,
+    integrity: Arc<Integrity>,
     proposals: mpsc::UnboundedSender<proposer::Ordered>,
     standing: watch::Receiver<Standing>,
     heard: Heard,
@@ -141,7 +149,18 @@ impl GroupHandle {
     /// Whether this node counts for majorities. One that has yet to catch up does not, and one that
     /// is to leave does no more.
     pub fn votes(&self) -> bool {
-        self.0.standing.borrow().voters.contains(&self.0.me)
+        !self.is_recovering() && self.0.standing.borrow().voters.contains(&self.0.me)
+    }
+
+    /// Whether this node has lost state and not caught up yet. It then neither votes nor campaigns,
+    /// and its state must not be served.
+    pub fn is_recovering(&self) -> bool {
+        self.0.quarantine.is_recovering()
+    }
+
+    /// All losses and recoveries since the group started; the list only grows.
+    pub fn integrity_events(&self) -> watch::Receiver<Vec<IntegrityEvent>> {
+        self.0.integrity.events()
     }
 
     /// Whether the group counts `node` among its members, as far as this node knows.
@@ -373,6 +392,7 @@ impl GroupHandle {
         drop(registration);
         // The only error is that the core panicked, which it has reported.
         let _ = self.0.scope.run(self.0.raft.shutdown()).await;
+        self.0.integrity.close();
     }
 
     async fn linearize(&self, policy: ReadPolicy) -> Result<(), NotLeader> {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
-use quoris_storage::{Disk, Log, LogOptions, Snapshots};
+use quoris_storage::{Disk, Log, LogOptions, LostWrites, Snapshots, Watermark};
 use tokio::sync::{mpsc, watch};
 
 use super::beats::Beats;
@@ -27,6 +27,7 @@ use crate::clock::FollowerClocks;
 use crate::fault::Fault;
 use crate::growth::{Growth, Sizes};
 use crate::image::ImageStore;
+use crate::integrity::{self, Integrity, ViewSource, check_at_startup};
 use crate::lease::Lease;
 use crate::log::{Ballot, MetaStore, Records, SegmentStore};
 use crate::machine::Machine;
@@ -56,6 +57,19 @@ pub struct GroupOptions {
     pub log: LogKind,
     /// When its log is cut short, and how much of it stays.
     pub sizes: Sizes,
+    /// The node's data directory, for the watermark and for discarded entries.
+    pub data_dir: PathBuf,
+    /// Whether other nodes keep the group's log. If not, the group refuses to start after losing state.
+    pub has_replicas: bool,
+}
+
+impl GroupOptions {
+    pub(super) fn watermark_path(&self) -> PathBuf {
+        self.data_dir.join(match self.log {
+            LogKind::Segments { .. } => Watermark::SHARD,
+            LogKind::Meta => Watermark::TOPOLOGY,
+        })
+    }
 }
 
 /// Where a group's log lies.
@@ -85,7 +99,8 @@ impl LogKind {
 }
 
 /// A group's log, of either kind.
-pub(super) enum Store {
+#[derive(Clone)]
+pub(crate) enum Store {
     Segments(SegmentStore),
     Meta(MetaStore),
 }
@@ -155,7 +170,6 @@ impl GroupHandle {
             return Err(GroupError::Refused("a group starts with an empty machine".to_owned()));
         }
         let parts = open(&options, world).await?;
-        let vote = parts.ballot.read().map_err(storage("read the vote"))?;
         let timeout = options.timing.election_max;
         let longest_lease = parts.ballot.extend_promise(timeout).await;
         let longest_lease = longest_lease.map_err(storage("record the lease duration"))?;
@@ -174,6 +188,9 @@ impl GroupHandle {
             snapshot_backoff(world.scope.draw()),
         );
         sm.recover(store.purged(), |index| store.bytes_after(index)).await?;
+        let startup = check_at_startup(&options, (&store, sm.applied()), (&*world.meta, &ballot));
+        let startup = startup.await?;
+        let vote = ballot.read().map_err(storage("read the vote"))?;
         let saving = sm.saving();
         let stragglers = Stragglers::default();
         let follower_clocks = FollowerClocks::default();
@@ -188,6 +205,20 @@ impl GroupHandle {
 
         let promised = election::may_have_promised(options.raft_id, vote.as_ref(), &voters);
         let quarantine = Quarantine::new(promised);
+        quarantine.set_recovering(startup.loss.is_some());
+        let integrity = Arc::new(Integrity {
+            group: options.group.clone(),
+            raft: raft.clone(),
+            store: store.clone(),
+            images: images.clone(),
+            meta: world.meta.clone(),
+            watermark: ballot.watermark().clone(),
+            lost_writes: LostWrites::new(world.disk.clone(), &options.data_dir),
+            quarantine: quarantine.clone(),
+            fault: fault.clone(),
+            offload: world.offload,
+            state: integrity::State::new(startup),
+        });
         let heard = Heard::default();
         let fetching = Fetching {
             cluster_id: options.cluster_id.clone(),
@@ -203,6 +234,7 @@ impl GroupHandle {
             clock: world.clock.clone(),
             scope: world.scope.clone(),
             incoming: fetching.incoming.clone(),
+            integrity: Arc::clone(&integrity),
             heard: heard.clone(),
             fault: fault.clone(),
             left,
@@ -233,6 +265,7 @@ impl GroupHandle {
         };
         let follow = status::follow(raft.clone(), lease.clone(), fault, beats.clone(), standing);
         tokio::spawn(world.scope.run(follow));
+        tokio::spawn(world.scope.run(Arc::clone(&integrity).run(watched.clone())));
         let vigil = Vigil::new(&options, world, &raft, (&heard, &quarantine));
         tokio::spawn(world.scope.run(vigil.keep(watched.clone())));
         let extra = heartbeats::run(raft.clone(), lease.clone(), options.timing, watched.clone());
@@ -263,6 +296,7 @@ impl GroupHandle {
             scope: world.scope.clone(),
             beats,
             quarantine,
+            integrity,
             proposals,
             standing: watched,
             heard,
@@ -282,7 +316,9 @@ async fn open(options: &GroupOptions, world: &World) -> Result<Parts, GroupError
     let audience = Audience::default();
     let group = &options.group;
     let records = Records { meta: world.meta.clone(), offload: world.offload };
-    let ballot = Ballot::new(records.clone(), group, lease.clone(), fault.clone());
+    let watermark = Watermark::open(&*world.disk, &options.watermark_path());
+    let watermark = watermark.map_err(storage("open the watermark"))?;
+    let ballot = Ballot::new(records.clone(), group, lease.clone(), fault.clone(), watermark);
     let (store, images) = match &options.log {
         LogKind::Segments { log_dir, snapshot_dir, options: sizes, .. } => {
             let (disk, dir, sizes) = (world.disk.clone(), log_dir.clone(), *sizes);
@@ -319,7 +355,9 @@ async fn run(
     store: &Store,
     sm: StateMachine,
 ) -> Result<(Raft, BTreeSet<RaftId>), GroupError> {
+    let views = ViewSource::new(store.clone());
     let network = NetworkFactory {
+        views: views.clone(),
         cluster_id: options.cluster_id.clone(),
         group: options.group.clone(),
         me: options.raft_id,
@@ -339,6 +377,7 @@ async fn run(
         Store::Segments(log) => build(options.raft_id, config, network, log.clone(), sm).await,
         Store::Meta(log) => build(options.raft_id, config, network, log.clone(), sm).await,
     }?;
+    views.connect(&raft);
     let voters =
         raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect());
     let voters = voters.await.map_err(super::stopped)?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quoris_proto::raft as wire;
+use quoris_storage::{SavedVote, Watermark};
 
 use super::Records;
 use crate::codec;
@@ -20,12 +21,23 @@ pub(crate) struct Ballot {
     promise_key: Vec<u8>,
     lease: Lease,
     fault: Fault,
+    watermark: Watermark,
 }
 
 impl Ballot {
-    pub(crate) fn new(records: Records, group: &GroupId, lease: Lease, fault: Fault) -> Self {
+    pub(crate) fn new(
+        records: Records,
+        group: &GroupId,
+        lease: Lease,
+        fault: Fault,
+        watermark: Watermark,
+    ) -> Self {
         let key = |name: &str| format!("raft/{group}/{name}").into_bytes();
-        Self { records, key: key("vote"), promise_key: key("promise"), lease, fault }
+        Self { records, key: key("vote"), promise_key: key("promise"), lease, fault, watermark }
+    }
+
+    pub(crate) fn watermark(&self) -> &Watermark {
+        &self.watermark
     }
 
     pub(crate) fn read(&self) -> io::Result<Option<Vote>> {
@@ -62,11 +74,20 @@ impl Ballot {
     /// forgets its vote may vote twice in a term.
     pub(crate) async fn save(&self, vote: &Vote) -> io::Result<()> {
         self.lease.vote_saved(vote);
+        self.restore(vote).await
+    }
+
+    /// Stores a vote without acting on it.
+    pub(crate) async fn restore(&self, vote: &Vote) -> io::Result<()> {
         let bytes = codec::vote_to_wire(vote).encode_to_vec();
         let written = async {
             self.records.meta.put(&self.key, &bytes)?;
             self.records.flush().await
         };
-        written.await.map_err(|error| self.fault.raise("write the vote", error))
+        written.await.map_err(|error| self.fault.raise("write the vote", error))?;
+        let (term, node) = (vote.leader_id.term, vote.leader_id.voted_for);
+        let saved = SavedVote { term, node, is_committed: vote.committed };
+        self.watermark.update(|marks| marks.vote = Some(saved));
+        Ok(())
     }
 }

@@ -18,6 +18,7 @@ use quoris_proto::raft as wire;
 use super::{Ballot, Reach, Records, clamp};
 use crate::codec::{self, Malformed};
 use crate::fault::Fault;
+use crate::integrity::position;
 use crate::types::{Entry, GroupId, LogId, TypeConfig, Vote};
 
 /// A small log and its vote. Cheap to clone.
@@ -79,6 +80,12 @@ impl MetaStore {
         self.0.reach.clone()
     }
 
+    /// The last entry, or the purged position if none follows it.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        let held = self.held();
+        held.entries.values().next_back().map(|entry| entry.log_id).or(held.purged)
+    }
+
     fn held(&self) -> MutexGuard<'_, Held> {
         self.0.held.lock().expect("no panic while held")
     }
@@ -126,9 +133,8 @@ impl RaftLogStorage<TypeConfig> for MetaStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let held = self.held();
-        let last = held.entries.values().next_back().map(|entry| entry.log_id);
-        Ok(LogState { last_purged_log_id: held.purged, last_log_id: last.or(held.purged) })
+        let last_log_id = self.last();
+        Ok(LogState { last_purged_log_id: self.held().purged, last_log_id })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -147,6 +153,9 @@ impl RaftLogStorage<TypeConfig> for MetaStore {
         let entries: Vec<_> = entries.into_iter().collect();
         let written = self.write(&entries).await;
         written.map_err(|error| self.0.fault.raise("append to the log", error))?;
+        if let Some(last) = entries.last() {
+            self.0.ballot.watermark().raise(position(last.log_id));
+        }
         let indexed = entries.into_iter().map(|entry| (entry.log_id.index, entry));
         let mut held = self.held();
         held.entries.extend(indexed);
@@ -157,6 +166,8 @@ impl RaftLogStorage<TypeConfig> for MetaStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let lowered = self.0.ballot.watermark().lower(last.map(position));
+        lowered.map_err(|error| self.0.fault.raise("lower the watermark", error))?;
         let cut = {
             let mut held = self.held();
             let cut = held.entries.split_off(&last.map_or(0, |id| id.index + 1));
@@ -181,6 +192,8 @@ impl RaftLogStorage<TypeConfig> for MetaStore {
             self.0.records.meta.put(purged_key.as_bytes(), &bytes)?;
             self.delete(gone.into_keys()).await
         };
-        purged.await.map_err(|error| self.0.fault.raise("purge the log", error))
+        purged.await.map_err(|error| self.0.fault.raise("purge the log", error))?;
+        self.0.ballot.watermark().raise(position(upto));
+        Ok(())
     }
 }

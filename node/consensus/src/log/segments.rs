@@ -113,6 +113,11 @@ impl SegmentStore {
         outcome.map_err(|error| self.0.fault.raise("sync the log", error))
     }
 
+    /// Runs `look` while holding the log's lock.
+    pub(crate) fn with<R>(&self, look: impl FnOnce(&mut Log) -> R) -> R {
+        look(&mut self.log())
+    }
+
     fn log(&self) -> MutexGuard<'_, Log> {
         self.0.log.lock().expect("no panic while held")
     }

@@ -36,6 +36,7 @@ use self::pipe::Pipe;
 use crate::codec;
 use crate::group::compact::Stragglers;
 use crate::image::Image;
+use crate::integrity::ViewSource;
 use crate::lease::Lease;
 use crate::log::Reach;
 use crate::types::{GroupId, RaftId, TypeConfig, Vote};
@@ -60,6 +61,15 @@ pub(crate) struct NetworkFactory {
     pub(crate) reach: Reach,
     pub(crate) way: Way,
     pub(crate) stragglers: Stragglers,
+    pub(crate) views: ViewSource,
+}
+
+impl NetworkFactory {
+    /// `None` once this node has been deposed, because its log may have changed since.
+    fn leader_view(&self, vote: &Vote, follower: RaftId) -> Option<wire::LeaderView> {
+        let term = self.lease.led_term().filter(|term| *term == vote.leader_id.term)?;
+        Some(self.views.view(term, follower))
+    }
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -203,7 +213,9 @@ where
                     }
                     self.pace.sent(&request);
                     self.wants.get_or_insert(next);
-                    if let Err(status) = pipe.send(request, route) {
+                    let vote = request.vote;
+                    let view = || ours.leader_view(&vote, route.to);
+                    if let Err(status) = pipe.send(request, route, view) {
                         return Some(Err(status));
                     }
                     if pipe.is_catching_up() {
@@ -323,6 +335,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let unreadable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let mut header =
             snapshot::header(self.route.clone(), Some(&vote), &snapshot).map_err(unreadable)?;
+        header.view = self.ours.leader_view(&vote, self.target);
         let image = snapshot.snapshot;
         let offload = self.ours.offload;
         let send = async {

@@ -123,10 +123,14 @@ impl Pipe {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         route: &wire::Route,
+        view: impl FnOnce() -> Option<wire::LeaderView>,
     ) -> Result<(), Status> {
         let route = self.is_unused().then(|| route.clone());
         let (term, sent_at) = (request.vote.leader_id.term, self.acks.clock.boot_time());
-        let request = encode(request, route);
+        let mut request = encode(request, route);
+        if self.is_unused() {
+            request.view = view();
+        }
         let bytes = request.encoded_len();
         self.requests
             .try_send(request)

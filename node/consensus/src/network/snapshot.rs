@@ -33,6 +33,7 @@ pub(crate) fn header(
         total_bytes: snapshot.snapshot.len(),
         checksum: snapshot.snapshot.checksum()?,
         offset: 0,
+        view: None,
     })
 }
 

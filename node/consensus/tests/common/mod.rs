@@ -376,6 +376,8 @@ impl Home {
             durability: Durability::Always,
             log,
             sizes: Sizes { snapshot_after: self.setup.snapshot_log_bytes, kept: self.setup.kept },
+            data_dir: self.path("meta"),
+            has_replicas: true,
         }
     }
 }

@@ -187,7 +187,9 @@ impl Runner<'_> {
             (true, false) if !group.votes() => Verdict::Refuse(replies::LOADING),
             (true, false) => Verdict::Here,
             (true, true) => Verdict::Refuse(replies::READ_ONLY),
-            (false, false) if self.session.readonly.get() => Verdict::Here,
+            (false, false) if self.session.readonly.get() && !group.is_recovering() => {
+                Verdict::Here
+            }
             (false, _) => self.wait(Hold::Leader),
         }
     }

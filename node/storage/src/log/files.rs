@@ -8,6 +8,7 @@ use super::error::LogError;
 use super::segment::{Header, Segment, SegmentFile};
 use super::{Log, Purged, recover};
 use crate::sync::SyncTicket;
+use crate::watermark::Position;
 
 /// A due roll waits until no more than this many bytes are unsynced if it has
 /// to sync them, because it does so on the caller's thread.
@@ -119,6 +120,9 @@ impl Log {
         let purged = purged.inspect_err(|error| self.sync.fail(&error.to_string()))?;
         if let Some(written) = purged.all_of {
             self.sync.reached(written);
+            if let Some((watermark, (index, term))) = self.sync.watermark.get().zip(self.purged) {
+                watermark.raise(Position { term, index });
+            }
         }
         let mut bytes: u64 = self.spares.iter().map(|spare| spare.bytes).sum();
         for (spare, file) in purged.files {

@@ -39,6 +39,8 @@ pub(super) struct Found {
     pub life_next: u64,
     /// There is a truncation that need not be durable.
     pub truncated: bool,
+    /// The newest segment ended with bytes that were not a complete record.
+    pub was_torn: bool,
     /// Up to where the newest segment was on the disk when its last record was written.
     synced: u64,
     /// The index that the next record must have. Unknown before the first one: what stood before
@@ -198,7 +200,18 @@ impl Found {
     fn new(mark: MarkFile, purged: Option<(u64, u64)>, life_next: u64) -> Found {
         let (segments, index) = (Vec::new(), Index::default());
         let (last, truncated, synced, follows) = (None, false, 0, None);
-        Found { segments, index, last, purged, mark, life_next, truncated, synced, follows }
+        Found {
+            segments,
+            index,
+            last,
+            purged,
+            mark,
+            life_next,
+            truncated,
+            was_torn: false,
+            synced,
+            follows,
+        }
     }
 
     fn replay(&mut self, segments: Vec<Segment>, headers: &[Header]) -> Result<(), LogError> {
@@ -265,6 +278,7 @@ impl Found {
         }
         let (len, recycled) =
             if lost { (reached, false) } else { (whole.unwrap_or(reached), expected.recycled) };
+        self.was_torn = damage.is_some() && noted.is_none();
         cut(segment, len, recycled)?;
         Ok(truncated || lost)
     }

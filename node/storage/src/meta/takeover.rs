@@ -76,7 +76,7 @@ fn open(
                 }
                 Ok(pairs)
             })?;
-        } else if exists(data.aof())? {
+        } else if data.has_state(disk.as_ref()).map_err(io_error("list", data.path()))? {
             return Err(MetaError::Missing { path: dir.join(FILE_NAME) });
         }
     }

@@ -146,6 +146,24 @@ pub enum Event {
         /// The directory on this node that holds a copy of them.
         path: String,
     },
+    /// This node discarded entries from before its restart that the new leader did not have. They
+    /// were acknowledged only if a majority has lost writes.
+    EntriesDiscarded {
+        /// The directory on this node that holds a copy of them.
+        path: String,
+    },
+    /// This node has lost state, and does not vote until it has caught up.
+    StateLost {
+        /// `topology`, or the ID of the shard.
+        group: String,
+        /// What is missing.
+        reason: String,
+    },
+    /// This node has caught up after losing state.
+    CaughtUp {
+        /// `topology`, or the ID of the shard.
+        group: String,
+    },
     /// There were more events than could be noted.
     EventsLost {
         /// How many.
@@ -198,6 +216,9 @@ impl Event {
             | Event::SnapshotFailed
             | Event::NodeClaimed { .. }
             | Event::WritesLost { .. }
+            | Event::EntriesDiscarded { .. }
+            | Event::StateLost { .. }
+            | Event::CaughtUp { .. }
             | Event::EventsLost { .. } => false,
         }
     }
@@ -270,6 +291,13 @@ impl fmt::Display for Event {
                     "acknowledged writes were lost; list them with: cluster-cli log print {path}"
                 )
             }
+            Event::EntriesDiscarded { path } => {
+                write!(f, "unconfirmed writes were discarded; a copy is in {path}")
+            }
+            Event::StateLost { group, reason } => {
+                write!(f, "stopped voting in group {group:.8} after losing state: {reason}")
+            }
+            Event::CaughtUp { group } => write!(f, "caught up; voting in group {group:.8} again"),
             Event::EventsLost { count } => write!(f, "{count} events were not noted"),
         }
     }

@@ -107,6 +107,9 @@ fn info(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
 fn begin(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
     cx.gateway.check_membership()?;
+    if cx.gateway.shard.is_recovering() {
+        return Err(BEHIND);
+    }
     let offset = number(&args[2])?;
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Later(Box::pin(async move {

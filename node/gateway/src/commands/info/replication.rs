@@ -48,6 +48,7 @@ fields! { FIELDS:
         facts.status.last_index.unwrap_or(0).saturating_sub(index(facts.status.purged))
     },
     "quoris_role" => |facts| match facts.status.standing.role {
+        _ if facts.gateway.shard.is_recovering() => "recovering",
         Role::Learner => "learner",
         Role::Follower => "follower",
         Role::Candidate => "candidate",

@@ -1,0 +1,329 @@
+//! What happens when a node, or a majority of its group, has lost state.
+//!
+//! Raft assumes that a node never forgets its vote or an entry that it has acknowledged. A node
+//! that has forgotten entries could help to elect a leader that lacks committed writes. So it enters
+//! *recovery*: it follows a leader and acknowledges entries, but neither votes nor campaigns until
+//! it has applied an entry that the leader committed in its own term, and everything it is known to
+//! have had before. The flag is stored in the [`Watermark`], so it survives restarts.
+//!
+//! A loss is detected in two ways:
+//!
+//! - At startup, by comparing the log, the vote and the watermark with each other ([`startup`]).
+//! - By the leader, which opens every stream with the last entry that this node has acknowledged to
+//!   it. That catches a consistent rollback of the whole directory, as long as that leader lives.
+//!
+//! The opposite case is a node that has entries which a majority has lost ([`discarded`]).
+
+mod discarded;
+mod startup;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
+
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use quoris_proto::raft as wire;
+use quoris_storage::{LostWrites, Meta, Position, Watermark};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+pub(crate) use self::startup::{Startup, check_at_startup};
+use crate::codec;
+use crate::fault::Fault;
+use crate::group::{Role, Standing, Store};
+use crate::image::ImageStore;
+use crate::quarantine::Quarantine;
+use crate::types::{GroupId, LogId, Raft, RaftId, TypeConfig, Vote};
+use crate::world::Offload;
+
+/// How often a changed watermark is synced. It bounds how far it lags after a power failure.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a recovering node checks whether it has caught up.
+const CATCH_UP_POLL: Duration = Duration::from_millis(10);
+
+/// Something that an operator should be told about a group's storage on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum IntegrityEvent {
+    /// The node has entered recovery.
+    StateLost {
+        /// What is missing.
+        reason: String,
+    },
+    /// It has caught up and votes again.
+    CaughtUp,
+    /// It has preserved entries that the leader does not have.
+    Preserved {
+        /// The directory of the copy.
+        path: PathBuf,
+        /// Whether some of them are known to have been committed.
+        were_committed: bool,
+    },
+}
+
+/// Guards one group on one node against lost state.
+pub(crate) struct Integrity {
+    pub(crate) group: GroupId,
+    pub(crate) raft: Raft,
+    pub(crate) store: Store,
+    pub(crate) images: ImageStore,
+    pub(crate) meta: Arc<dyn Meta>,
+    pub(crate) watermark: Watermark,
+    pub(crate) lost_writes: LostWrites,
+    pub(crate) quarantine: Quarantine,
+    pub(crate) fault: Fault,
+    pub(crate) offload: Offload,
+    pub(crate) state: State,
+}
+
+/// The mutable part of [`Integrity`].
+pub(crate) struct State {
+    goal: Mutex<Goal>,
+    began_recovery: Notify,
+    /// The last term whose leader's log has been compared with this node's.
+    compared_term: tokio::sync::Mutex<Option<u64>>,
+    /// The end of the log at startup. Entries up to here may have been committed by then.
+    last_at_startup: Option<Position>,
+    events: watch::Sender<Vec<IntegrityEvent>>,
+}
+
+/// What a recovering node has to apply.
+struct Goal {
+    /// The last entry that it is known to have had.
+    had: Option<Position>,
+    /// The first commit index of its own term that the current leader has sent.
+    committed: Option<Position>,
+}
+
+impl State {
+    pub(crate) fn new(startup: Startup) -> Self {
+        let lost = startup.loss.map(|reason| IntegrityEvent::StateLost { reason });
+        Self {
+            goal: Mutex::new(Goal { had: startup.had, committed: None }),
+            began_recovery: Notify::new(),
+            compared_term: tokio::sync::Mutex::default(),
+            last_at_startup: startup.last,
+            events: watch::Sender::new(lost.into_iter().collect()),
+        }
+    }
+}
+
+impl Integrity {
+    /// All events since the group started.
+    pub(crate) fn events(&self) -> watch::Receiver<Vec<IntegrityEvent>> {
+        self.state.events.subscribe()
+    }
+
+    /// Compares this node's log with what a leader says about its own. Must complete before openraft
+    /// sees a request of that stream, because openraft would truncate or refill the log silently.
+    ///
+    /// # Errors
+    /// The group has stopped, or stops now because the leader lacks entries that were applied here.
+    pub(crate) async fn meet_leader(
+        self: &Arc<Self>,
+        leader: Vote,
+        view: Option<wire::LeaderView>,
+    ) -> io::Result<()> {
+        let Some(view) = view else { return Ok(()) };
+        // On a task of its own, so that a stream that breaks does not abandon a copy half-way.
+        let this = Arc::clone(self);
+        tokio::spawn(async move { this.compare(leader.leader_id.term, view).await }).await?
+    }
+
+    async fn compare(self: Arc<Self>, term: u64, view: wire::LeaderView) -> io::Result<()> {
+        let mut compared_term = self.state.compared_term.lock().await;
+        let own = self.raft.with_raft_state(|state| {
+            (state.vote_ref().leader_id.term, state.log_ids.last().copied())
+        });
+        let (own_term, last) = own.await.map_err(io::Error::other)?;
+        if term < own_term {
+            return Ok(());
+        }
+        let position_of = |id| position(codec::log_id_from_wire(id));
+        if let Some(had) = view.acknowledged.map(position_of)
+            && last.map(position) < Some(had)
+        {
+            self.begin_recovery(had).await?;
+        }
+        if *compared_term < Some(term) {
+            let term_starts: Vec<_> = view.term_starts.into_iter().map(position_of).collect();
+            self.preserve_discarded(&term_starts).await?;
+            *compared_term = Some(term);
+        }
+        Ok(())
+    }
+
+    /// Notes the commit index in a request from a leader.
+    #[inline]
+    pub(crate) fn observe_commit(&self, leader: Vote, commit: Option<LogId>) {
+        if !self.quarantine.is_recovering() {
+            return;
+        }
+        // Until a leader has committed an entry of its own term, its commit index may be too low.
+        let term = leader.leader_id.term;
+        let commit = commit.map(position).filter(|commit| commit.term == term);
+        let is_current = term >= self.raft.metrics().borrow_watched().current_term;
+        let mut goal = self.goal();
+        if is_current && commit.is_some() && goal.committed.is_none_or(|known| known.term < term) {
+            goal.committed = commit;
+        }
+    }
+
+    /// Syncs the watermark and ends recoveries until the group stops.
+    pub(crate) async fn run(self: Arc<Self>, mut standing: watch::Receiver<Standing>) {
+        loop {
+            let pause = if self.quarantine.is_recovering() { CATCH_UP_POLL } else { SYNC_INTERVAL };
+            tokio::select! {
+                biased;
+                _ = standing.wait_for(|now| now.role == Role::Stopped) => return,
+                () = self.state.began_recovery.notified() => {}
+                () = sleep(pause) => {}
+            }
+            let result = if !self.quarantine.is_recovering() {
+                self.note_applied();
+                self.sync_watermark().await
+            } else if self.has_caught_up() {
+                self.end_recovery().await
+            } else {
+                continue;
+            };
+            if let Err(error) = result {
+                self.fault.raise("write the watermark", error);
+                return;
+            }
+        }
+    }
+
+    /// Records the final commit index. The watermark is not written afterwards.
+    pub(crate) fn close(&self) {
+        self.note_applied();
+        self.watermark.close();
+    }
+
+    async fn begin_recovery(&self, had: Position) -> io::Result<()> {
+        {
+            let mut goal = self.goal();
+            goal.had = goal.had.max(Some(had));
+            if self.quarantine.is_recovering() {
+                return Ok(());
+            }
+            goal.committed = None;
+        }
+        self.set_recovering(true);
+        self.state.began_recovery.notify_one();
+        let reason = format!("the log lacks entry {}, which it acknowledged", had.index);
+        log_loss(&self.group, &reason);
+        self.report(IntegrityEvent::StateLost { reason });
+        let synced = self.sync_watermark().await;
+        synced.map_err(|error| self.fault.raise("write the watermark", error))
+    }
+
+    fn has_caught_up(&self) -> bool {
+        let goal = self.goal();
+        goal.committed.is_some() && self.applied() >= goal.committed.max(goal.had)
+    }
+
+    async fn end_recovery(&self) -> io::Result<()> {
+        if let Store::Segments(log) = &self.store {
+            log.sync().await?;
+        }
+        self.set_recovering(false);
+        tracing::info!(group = %self.group, "caught up after losing state; voting again");
+        self.report(IntegrityEvent::CaughtUp);
+        self.sync_watermark().await
+    }
+
+    fn set_recovering(&self, is_recovering: bool) {
+        self.watermark.update(|marks| marks.is_recovering = is_recovering);
+        self.quarantine.set_recovering(is_recovering);
+        self.raft.runtime_config().elect(self.quarantine.may_campaign());
+    }
+
+    fn applied(&self) -> Option<Position> {
+        self.raft.metrics().borrow_watched().last_applied.map(position)
+    }
+
+    fn note_applied(&self) {
+        let applied = self.applied();
+        self.watermark.update(|marks| marks.committed = marks.committed.max(applied));
+    }
+
+    async fn sync_watermark(&self) -> io::Result<()> {
+        if self.watermark.is_synced() {
+            return Ok(());
+        }
+        let (watermark, meta) = (self.watermark.clone(), Arc::clone(&self.meta));
+        let group = self.group.clone();
+        self.offload.run(move || sync_watermark(&watermark, &*meta, &group)).await?
+    }
+
+    fn report(&self, event: IntegrityEvent) {
+        self.state.events.send_modify(|events| events.push(event));
+    }
+
+    fn goal(&self) -> MutexGuard<'_, Goal> {
+        self.state.goal.lock().expect("no panic while held")
+    }
+}
+
+/// Builds the [`wire::LeaderView`] with which a leader opens a stream.
+#[derive(Clone)]
+pub(crate) struct ViewSource {
+    store: Store,
+    metrics: Arc<OnceLock<crate::watch::Receiver<RaftMetrics<TypeConfig>>>>,
+}
+
+impl ViewSource {
+    pub(crate) fn new(store: Store) -> Self {
+        Self { store, metrics: Arc::default() }
+    }
+
+    /// The network is built before the Raft instance that uses it.
+    pub(crate) fn connect(&self, raft: &Raft) {
+        self.metrics.get_or_init(|| raft.metrics());
+    }
+
+    /// The view for `follower`. This node must be the leader of `term`.
+    pub(crate) fn view(&self, term: u64, follower: RaftId) -> wire::LeaderView {
+        let acknowledged = self.metrics.get().and_then(|metrics| {
+            let metrics = metrics.borrow_watched();
+            let matched = metrics.replication.as_ref().filter(|_| metrics.current_term == term)?;
+            *matched.get(&follower)?
+        });
+        let mut starts = Vec::new();
+        if let Store::Segments(log) = &self.store {
+            let last;
+            (starts, last) = log.with(|log| (log.term_starts(), log.last()));
+            // A new leader may not have appended the first entry of its term yet.
+            let old_end = last.filter(|(_, last_term)| *last_term < term);
+            starts.extend(old_end.map(|(index, _)| Position { term, index: index + 1 }));
+        }
+        let to_wire = |Position { term, index }| wire::LogId { term, index };
+        wire::LeaderView {
+            acknowledged: acknowledged.map(codec::log_id_to_wire),
+            term_starts: starts.into_iter().map(to_wire).collect(),
+        }
+    }
+}
+
+pub(crate) fn position(id: LogId) -> Position {
+    Position { term: id.leader_id.term, index: id.index }
+}
+
+/// Where the metadata store keeps the sequence number of the last synced watermark.
+fn sequence_key(group: &GroupId) -> Vec<u8> {
+    format!("raft/{group}/watermark").into_bytes()
+}
+
+fn sync_watermark(watermark: &Watermark, meta: &dyn Meta, group: &GroupId) -> io::Result<()> {
+    watermark.sync(|sequence| Ok(meta.put(&sequence_key(group), &sequence.to_le_bytes())?))
+}
+
+fn log_loss(group: &GroupId, reason: &str) {
+    tracing::error!(
+        %group,
+        reason,
+        "this node has lost state; it does not vote or serve until it has caught up from a leader"
+    );
+}

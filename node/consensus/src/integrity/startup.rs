@@ -1,0 +1,212 @@
+//! Detects at startup that a part of the data directory is missing or older than the rest.
+
+use std::io;
+
+use quoris_storage::{Marks, Meta, Position, Watermark};
+
+use super::{log_loss, position, sequence_key, sync_watermark};
+use crate::group::{GroupError, GroupOptions, Store};
+use crate::log::Ballot;
+use crate::types::{LogId, Vote};
+
+/// The outcome of [`check_at_startup`].
+pub(crate) struct Startup {
+    /// Why the node starts in recovery, if it does.
+    pub(crate) loss: Option<String>,
+    /// The last entry that the node is known to have had.
+    pub(super) had: Option<Position>,
+    /// The last entry that it has.
+    pub(super) last: Option<Position>,
+}
+
+/// What is on disk for one group.
+#[derive(Clone, Copy, Debug, Default)]
+struct Found {
+    marks: Marks,
+    /// The sequence number that the metadata store has for the watermark; 0 for none.
+    sequence: u64,
+    vote: Option<Vote>,
+    /// The end of the log, which may be a purged position.
+    log: Option<Position>,
+    /// Whether `log` is an entry that was appended, as opposed to a purged position.
+    has_entries: bool,
+    was_torn: bool,
+    snapshot: Option<Position>,
+}
+
+impl Found {
+    fn last(&self) -> Option<Position> {
+        self.log.max(self.snapshot)
+    }
+
+    /// The vote in the watermark, if the metadata store has an older one.
+    fn lost_vote(&self) -> Option<Vote> {
+        let saved = self.marks.vote?;
+        let rank = self.vote.map(|vote| (vote.leader_id.term, vote.committed));
+        let vote = if saved.is_committed { Vote::new_committed } else { Vote::new };
+        (rank < Some((saved.term, saved.is_committed))).then(|| vote(saved.term, saved.node))
+    }
+
+    fn loss(&self) -> Option<String> {
+        let Marks { durable, .. } = self.marks;
+        let term = self.vote.map_or(0, |vote| vote.leader_id.term);
+        let is_vote_behind = self.has_entries && self.log.is_some_and(|log| log.term > term);
+        let followed_a_leader = self.vote.is_some_and(|vote| vote.committed && term > 0);
+        // A directory written before there were watermarks has only the vote to show for its log.
+        let had_log = if self.marks.sequence == 0 { followed_a_leader } else { durable.is_some() };
+        let has_exact_mark = self.marks.sequence > 0 && !self.marks.is_relaxed;
+        Some(if self.marks.sequence < self.sequence {
+            "the watermark file is missing or older than the metadata".to_owned()
+        } else if self.lost_vote().is_some() || is_vote_behind {
+            "meta/meta.log is older than the rest of the directory".to_owned()
+        } else if let Some(had) = durable.filter(|had| self.last() < Some(*had)) {
+            let end = |last: Position| format!("ends at entry {}", last.index);
+            let end = self.last().map_or_else(|| "is missing".to_owned(), end);
+            format!("the log {end}, but entry {} had been synced", had.index)
+        } else if had_log && self.log.is_none() && !has_exact_mark {
+            "the log is missing".to_owned()
+        } else if self.marks.is_recovering {
+            "it had not caught up after an earlier loss when it stopped".to_owned()
+        } else {
+            return None;
+        })
+    }
+
+    /// Whether the only loss is a last record that is incomplete. Redis starts in that case too
+    /// (`aof-load-truncated`).
+    fn lacks_only_torn_record(&self) -> bool {
+        let next = self.log.map(|last| last.index + 1);
+        let without_it = Found { marks: Marks { durable: self.log, ..self.marks }, ..*self };
+        self.was_torn
+            && self.marks.durable.map(|had| had.index) == next
+            && without_it.loss().is_none()
+    }
+}
+
+/// Compares the log, the newest snapshot, the vote and the watermark. Restores a lost vote, records
+/// the outcome in the watermark, and attaches that to the log.
+///
+/// # Errors
+/// [`GroupError::LostState`] if state is lost and no other node can have it.
+pub(crate) async fn check_at_startup(
+    options: &GroupOptions,
+    (store, snapshot): (&Store, Option<LogId>),
+    (meta, ballot): (&dyn Meta, &Ballot),
+) -> Result<Startup, GroupError> {
+    let failed = |source| GroupError::Storage { doing: "check for lost state", source };
+    let watermark = ballot.watermark();
+    let found = read(options, (store, snapshot), (meta, ballot)).map_err(failed)?;
+    let mut loss = found.loss();
+    if let Some(reason) = loss.take_if(|_| {
+        let is_accepted =
+            found.marks.accepts_loss && (options.has_replicas || found.last().is_some());
+        is_accepted || !options.has_replicas && found.lacks_only_torn_record()
+    }) {
+        tracing::error!(group = %options.group, reason, "starting despite lost state");
+    }
+    if let Some(reason) = &loss {
+        if !options.has_replicas {
+            return Err(GroupError::LostState(reason.clone()));
+        }
+        log_loss(&options.group, reason);
+    }
+    let is_recovering = loss.is_some();
+    let prepared = async {
+        watermark.update(|marks| {
+            marks.sequence = marks.sequence.max(found.sequence) + 1;
+            (marks.is_recovering, marks.accepts_loss) = (is_recovering, false);
+            // From here on the flag stands for what is missing.
+            marks.durable = marks.durable.min(found.last());
+        });
+        sync_watermark(watermark, meta, &options.group)?;
+        // Without its last vote, the node could acknowledge entries of a deposed leader.
+        if let Some(vote) = found.lost_vote() {
+            ballot.restore(&vote).await?;
+        }
+        attach(store, watermark)
+    };
+    prepared.await.map_err(failed)?;
+    Ok(Startup { had: found.marks.durable.filter(|_| is_recovering), last: found.last(), loss })
+}
+
+fn read(
+    options: &GroupOptions,
+    (store, snapshot): (&Store, Option<LogId>),
+    (meta, ballot): (&dyn Meta, &Ballot),
+) -> io::Result<Found> {
+    let sequence = meta.get(&sequence_key(&options.group))?.and_then(|it| it.try_into().ok());
+    let (log, has_entries, was_torn) = match store {
+        Store::Segments(store) => store.with(|log| {
+            let last = log.last().map(|(index, term)| Position { term, index });
+            (last, log.first_index().is_some(), log.was_torn())
+        }),
+        Store::Meta(store) => (store.last().map(position), false, false),
+    };
+    Ok(Found {
+        marks: ballot.watermark().marks(),
+        sequence: sequence.map_or(0, u64::from_le_bytes),
+        vote: ballot.read()?,
+        log,
+        has_entries,
+        was_torn,
+        snapshot: snapshot.map(position),
+    })
+}
+
+fn attach(store: &Store, watermark: &Watermark) -> io::Result<()> {
+    match store {
+        Store::Segments(store) => store.with(|log| log.attach(watermark.clone()))?,
+        Store::Meta(store) => store.last().into_iter().for_each(|id| watermark.raise(position(id))),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quoris_storage::SavedVote;
+
+    use super::*;
+
+    #[test]
+    fn every_inconsistency_is_a_loss_and_every_crash_state_is_not() {
+        let at = |term, index| Some(Position { term, index });
+        let vote = Some(SavedVote { term: 3, node: 1, is_committed: true });
+        let marks = Marks { sequence: 9, vote, durable: at(3, 20), ..Marks::default() };
+        let vote = Some(Vote::new_committed(3, 1));
+        let intact = Found {
+            marks,
+            sequence: 8,
+            vote,
+            log: at(3, 20),
+            has_entries: true,
+            ..Found::default()
+        };
+        let no_log = Found { log: None, has_entries: false, ..intact };
+        let old_release = |found| Found { marks: Marks::default(), sequence: 0, ..found };
+        let covered = Found { snapshot: at(3, 20), ..no_log };
+        let table = [
+            ("a new directory", Found::default(), false),
+            ("intact", intact, false),
+            ("the watermark lags", Found { log: at(3, 25), ..intact }, false),
+            ("a newer vote", Found { vote: Some(Vote::new(4, 2)), ..intact }, false),
+            ("the snapshot covers the log", covered, false),
+            ("an old release", old_release(intact), false),
+            ("no log", no_log, true),
+            ("no log in an old release", old_release(no_log), true),
+            (
+                "no unsynced log",
+                Found { marks: Marks { is_relaxed: true, ..marks }, ..covered },
+                true,
+            ),
+            ("a shorter log", Found { log: at(3, 19), ..intact }, true),
+            ("a longer log of an older term", Found { log: at(2, 30), ..intact }, true),
+            ("an older vote", Found { vote: Some(Vote::new(3, 1)), ..intact }, true),
+            ("no vote in an old release", old_release(Found { vote: None, ..intact }), true),
+            ("an older watermark", Found { sequence: 10, ..intact }, true),
+            ("recovering", Found { marks: Marks { is_recovering: true, ..marks }, ..intact }, true),
+        ];
+        for (name, found, is_loss) in table {
+            assert_eq!(found.loss().is_some(), is_loss, "{name}");
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! A record of how far a Raft group's log and vote had come, kept apart from both, so that a log or
+//! a metadata file that is missing, truncated or restored from an older copy can be detected.
+//!
+//! ```text
+//! slots at bytes 0, 4096 and 8192; integers are little-endian
+//! offset size
+//!  0     8   "QUORWMK\n"
+//!  8     8   sequence number; the valid slot with the highest one counts
+//! 16     8   flags: 1 has a vote, 2 the vote is committed, 4 has `durable`, 8 has `committed`,
+//!            16 relaxed, 32 recovering, 64 accepts loss
+//! 24    16   vote: term, node
+//! 40    16   durable: term, index
+//! 56    16   committed: term, index
+//! 72     4   CRC32C of bytes 0..72
+//! ```
+//!
+//! The watermark never claims more than is durable: it is raised after the log or vote has been
+//! synced, and lowered, durably, before the log is truncated. Raising it is one write to slot 0
+//! without a sync, so it is exact after a process crash and may lag after a power failure. Synced
+//! writes alternate between the other two slots, so a torn write never destroys the last of them.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::disk::{Disk, DiskFile, OpenMode, parent, write_again};
+
+const MAGIC: [u8; 8] = *b"QUORWMK\n";
+const BODY_BYTES: usize = 72;
+const SLOT_BYTES: usize = BODY_BYTES + 4;
+const SLOT_DISTANCE: u64 = 4096;
+const UNSYNCED_SLOT: u64 = 0;
+
+/// A log position, ordered as Raft orders logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// The term of the entry.
+    pub term: u64,
+    /// Its index.
+    pub index: u64,
+}
+
+/// A Raft vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SavedVote {
+    /// The term.
+    pub term: u64,
+    /// The candidate or leader.
+    pub node: u64,
+    /// Whether that node is known to have been elected.
+    pub is_committed: bool,
+}
+
+/// The contents of a watermark.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Marks {
+    /// Grows with every write. The metadata store keeps a copy, which reveals an outdated file.
+    pub sequence: u64,
+    /// The last vote that was synced.
+    pub vote: Option<SavedVote>,
+    /// The last log position that was synced.
+    pub durable: Option<Position>,
+    /// A position that was known to be committed.
+    pub committed: Option<Position>,
+    /// Entries are acknowledged before they are synced, so `durable` does not cover all of them.
+    pub is_relaxed: bool,
+    /// State was lost, and the node has not caught up since.
+    pub is_recovering: bool,
+    /// An operator has told the next start to go on with whatever is left.
+    pub accepts_loss: bool,
+}
+
+/// Counts truncations, so that a sync which began before one cannot raise the watermark after it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Generation(u64);
+
+/// An open watermark file. Cheap to clone, and usable from any thread.
+#[derive(Clone, Debug)]
+pub struct Watermark(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    file: Box<dyn DiskFile>,
+    state: Mutex<State>,
+    /// Held during a sync, which must not delay those who only raise the watermark.
+    synced: Mutex<Synced>,
+}
+
+#[derive(Debug)]
+struct State {
+    marks: Marks,
+    generation: Generation,
+    is_closed: bool,
+}
+
+#[derive(Debug)]
+struct Synced {
+    slot: u64,
+    sequence: u64,
+}
+
+impl Watermark {
+    /// The file name, in the data directory, for the shard group.
+    pub const SHARD: &str = "shard.watermark";
+    /// The file name for the topology group.
+    pub const TOPOLOGY: &str = "topology.watermark";
+
+    /// Opens or creates the file. Without a valid slot, the marks are the default, with sequence 0.
+    ///
+    /// # Errors
+    /// Returns the I/O error.
+    pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        let mode = if disk.exists(path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
+        let file = disk.open(path, mode)?;
+        let len = file.len()?;
+        let mut slots = Vec::new();
+        for slot in (0..3).filter(|slot| slot * SLOT_DISTANCE + SLOT_BYTES as u64 <= len) {
+            let mut bytes = [0; SLOT_BYTES];
+            file.read_exact_at(&mut bytes, slot * SLOT_DISTANCE)?;
+            slots.extend(decode(&bytes).map(|marks| (slot, marks)));
+        }
+        if len > 0 {
+            write_again(file.as_ref(), 0..len)?;
+            file.sync_data()?;
+        }
+        disk.sync_dir(parent(path))?;
+        slots.sort_by_key(|(_, marks)| marks.sequence);
+        let marks = slots.last().map(|(_, marks)| *marks).unwrap_or_default();
+        let slot = slots.iter().map(|(slot, _)| *slot).rfind(|slot| *slot != UNSYNCED_SLOT);
+        Ok(Self(Arc::new(Inner {
+            file,
+            state: Mutex::new(State { marks, generation: Generation(0), is_closed: false }),
+            synced: Mutex::new(Synced { slot: slot.unwrap_or(1), sequence: 0 }),
+        })))
+    }
+
+    /// The current contents.
+    pub fn marks(&self) -> Marks {
+        self.state().marks
+    }
+
+    /// Changes the marks without waiting for the disk. A failed write is ignored: the file then lags,
+    /// which is safe, and the next [`Watermark::sync`] writes everything again.
+    pub fn update(&self, change: impl FnOnce(&mut Marks)) {
+        self.update_locked(&mut self.state(), change);
+    }
+
+    /// Raises the durable position, which the caller has synced.
+    pub fn raise(&self, durable: Position) {
+        self.update(|marks| marks.durable = marks.durable.max(Some(durable)));
+    }
+
+    /// Lowers the durable position to at most `kept`, durably. Call it before truncating the log.
+    ///
+    /// # Errors
+    /// Returns the I/O error. The log must not be truncated then.
+    pub fn lower(&self, kept: Option<Position>) -> io::Result<()> {
+        let mut state = self.state();
+        state.generation.0 += 1;
+        if state.marks.durable <= kept {
+            return Ok(());
+        }
+        self.update_locked(&mut state, |marks| marks.durable = kept);
+        drop(state);
+        self.sync(|_| Ok(()))
+    }
+
+    /// Makes the marks durable if they have changed, and then passes their sequence number to `then`.
+    ///
+    /// # Errors
+    /// Returns the I/O error, or the error of `then`.
+    pub fn sync(&self, then: impl FnOnce(u64) -> io::Result<()>) -> io::Result<()> {
+        let mut synced = self.synced();
+        let state = self.state();
+        let marks = state.marks;
+        if state.is_closed || marks.sequence == synced.sequence {
+            return Ok(());
+        }
+        drop(state);
+        let slot = 3 - synced.slot;
+        self.0.file.write_all_at(&encode(&marks), slot * SLOT_DISTANCE)?;
+        self.0.file.sync_data()?;
+        *synced = Synced { slot, sequence: marks.sequence };
+        then(marks.sequence)
+    }
+
+    /// Whether [`Watermark::sync`] is known to have nothing to do. Never waits for the disk.
+    pub fn is_synced(&self) -> bool {
+        self.0.synced.try_lock().is_ok_and(|synced| synced.sequence == self.marks().sequence)
+    }
+
+    /// Waits for a running sync, and ignores all later changes: the directory may be reused at once.
+    pub fn close(&self) {
+        let _synced = self.synced();
+        self.state().is_closed = true;
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        self.state().generation
+    }
+
+    /// [`Watermark::raise`], unless the log has been truncated since `generation`.
+    pub(crate) fn raise_in(&self, generation: Generation, durable: Position) {
+        let mut state = self.state();
+        if state.generation == generation {
+            self.update_locked(&mut state, |marks| {
+                marks.durable = marks.durable.max(Some(durable))
+            });
+        }
+    }
+
+    fn update_locked(&self, state: &mut State, change: impl FnOnce(&mut Marks)) {
+        let before = state.marks;
+        change(&mut state.marks);
+        if state.marks != before && !state.is_closed {
+            state.marks.sequence += 1;
+            let _ = self.0.file.write_all_at(&encode(&state.marks), UNSYNCED_SLOT * SLOT_DISTANCE);
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn synced(&self) -> MutexGuard<'_, Synced> {
+        self.0.synced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn encode(marks: &Marks) -> [u8; SLOT_BYTES] {
+    let flags = [
+        marks.vote.is_some(),
+        marks.vote.is_some_and(|vote| vote.is_committed),
+        marks.durable.is_some(),
+        marks.committed.is_some(),
+        marks.is_relaxed,
+        marks.is_recovering,
+        marks.accepts_loss,
+    ];
+    let flags = flags.iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(*flag));
+    let pair = |position: Option<Position>| position.map_or([0; 2], |at| [at.term, at.index]);
+    let words = [
+        [marks.sequence, flags],
+        marks.vote.map_or([0; 2], |vote| [vote.term, vote.node]),
+        pair(marks.durable),
+        pair(marks.committed),
+    ];
+    let mut slot = [0; SLOT_BYTES];
+    slot[..8].copy_from_slice(&MAGIC);
+    for (bytes, word) in slot[8..].chunks_exact_mut(8).zip(words.as_flattened()) {
+        bytes.copy_from_slice(&word.to_le_bytes());
+    }
+    let checksum = crc32c::crc32c(&slot[..BODY_BYTES]);
+    slot[BODY_BYTES..].copy_from_slice(&checksum.to_le_bytes());
+    slot
+}
+
+fn decode(slot: &[u8; SLOT_BYTES]) -> Option<Marks> {
+    let checksum = crc32c::crc32c(&slot[..BODY_BYTES]).to_le_bytes();
+    let word = |at: usize| u64::from_le_bytes(slot[at..at + 8].try_into().expect("eight bytes"));
+    let flag = |bit: u64| word(16) & bit != 0;
+    let position = |at: usize| Position { term: word(at), index: word(at + 8) };
+    (slot[..8] == MAGIC && slot[BODY_BYTES..] == checksum).then(|| Marks {
+        sequence: word(8),
+        vote: flag(1).then(|| SavedVote { term: word(24), node: word(32), is_committed: flag(2) }),
+        durable: flag(4).then(|| position(40)),
+        committed: flag(8).then(|| position(56)),
+        is_relaxed: flag(16),
+        is_recovering: flag(32),
+        accepts_loss: flag(64),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::MemoryDisk;
+
+    fn at(index: u64) -> Position {
+        Position { term: 2, index }
+    }
+
+    #[test]
+    fn a_power_failure_never_undoes_a_lowering() {
+        let path = Path::new("/data/shard.watermark");
+        for seed in 0..100 {
+            let disk = MemoryDisk::new();
+            disk.create_dir_all(parent(path)).unwrap();
+            let watermark = Watermark::open(&disk, path).unwrap();
+            watermark.raise(at(9));
+            let before_truncation = watermark.generation();
+            watermark.lower(Some(at(4))).unwrap();
+            watermark.raise_in(before_truncation, at(10));
+            watermark.raise(at(5));
+            disk.crash(seed);
+            let durable = Watermark::open(&disk, path).unwrap().marks().durable;
+            assert!([Some(at(4)), Some(at(5))].contains(&durable), "seed {seed}: {durable:?}");
+        }
+    }
+
+    #[test]
+    fn marks_survive_encoding() {
+        let marks = Marks {
+            sequence: 7,
+            vote: Some(SavedVote { term: 3, node: u64::MAX, is_committed: false }),
+            durable: Some(at(0)),
+            is_recovering: true,
+            ..Marks::default()
+        };
+        assert_eq!(decode(&encode(&marks)), Some(marks));
+    }
+}

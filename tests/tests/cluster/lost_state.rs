@@ -1,0 +1,212 @@
+//! A node that has lost a part of its data directory neither votes nor serves until it has caught
+//! up, and a node that has writes which its shard has lost preserves them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::tool::cli;
+use quoris_tests::wait;
+use quoris_tests::wire::{Wire, ask, say, text};
+
+use super::wiped::lost_writes;
+
+const ARGUMENTS: [&str; 4] = ["--cluster-node-timeout", "1000", "--aof-segment-size", "16kb"];
+
+/// A shard of three, and the indexes of its leader and its followers.
+fn shard(arguments: &[&str]) -> (Cluster, [usize; 3]) {
+    let cluster = Cluster::start(1, 3, &[&ARGUMENTS, arguments].concat());
+    let leader = cluster.leader_of("key");
+    (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
+}
+
+fn set(cluster: &Cluster, value: &str) {
+    wait::until("the write is acknowledged", || {
+        let leader = cluster.nodes[cluster.leader_of("key")].address();
+        (text(&ask(leader, &format!("SET key {value}")).ok()?) == "OK").then_some(())
+    });
+}
+
+fn read_from_replica(node: &Node) -> Option<String> {
+    let mut wire = Wire::connect(node.address()).ok()?;
+    wire.call(&["READONLY"]).ok()?;
+    Some(text(&wire.call(&["GET", "key"]).ok()?))
+}
+
+fn wait_for_value(node: &Node, value: &str) {
+    wait::until("the node has the value", || read_from_replica(node).filter(|it| it == value));
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("it runs").success());
+}
+
+/// Keeps a copy of the data directory for [`roll_back`].
+fn remember(node: &Node) {
+    let _ = fs::remove_dir_all(node.dir().join("old"));
+    copy(&node.data(), &node.dir().join("old"));
+}
+
+/// Replaces one directory of a stopped node by its remembered copy; `""` is the whole of it.
+fn roll_back(node: &Node, part: &str) {
+    fs::remove_dir_all(node.data().join(part)).expect("it exists");
+    copy(&node.dir().join("old").join(part), &node.data().join(part));
+}
+
+fn newest_segment(node: &Node) -> PathBuf {
+    let files = fs::read_dir(node.data().join("aof")).expect("it exists").flatten();
+    let segments =
+        files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "aof"));
+    segments.max().expect("there is a segment")
+}
+
+fn remove_log(node: &Node) {
+    fs::remove_dir_all(node.data().join("aof")).expect("it exists");
+}
+
+fn truncate_newest_segment(node: &Node) {
+    let bytes = fs::read(newest_segment(node)).expect("it is readable");
+    fs::write(newest_segment(node), &bytes[..bytes.len() - 3]).expect("it is writable");
+}
+
+/// C misses a write; A and B acknowledge it; B loses it; B and C must not elect a leader.
+fn survives(cluster: &mut Cluster, value: &str, damage: impl Fn(&Node)) {
+    let a = cluster.leader_of("key");
+    let (b, c) = ((a + 1) % 3, (a + 2) % 3);
+    cluster.nodes[c].kill();
+    remember(&cluster.nodes[b]);
+    set(cluster, value);
+    cluster.nodes[a].kill();
+    cluster.nodes[b].kill();
+    damage(&cluster.nodes[b]);
+    // The second start must still know about the loss.
+    cluster.nodes[b].restart();
+    cluster.nodes[b].kill();
+    cluster.nodes[b].restart();
+    cluster.nodes[c].restart();
+    // A request waits for several election timeouts before it gets this answer.
+    let refusal = say(cluster.nodes[c].address(), "SET key overwritten");
+    assert!(refusal.starts_with("CLUSTERDOWN") || refusal.starts_with("MOVED"), "{refusal}");
+    assert!(say(cluster.nodes[b].address(), "INFO replication").contains("quoris_role:recovering"));
+    assert!(cluster.leaders().is_empty());
+
+    cluster.nodes[a].restart();
+    wait_for_value(&cluster.nodes[b], value);
+    cluster.wait_until_whole();
+}
+
+#[test]
+fn a_node_without_its_log_does_not_vote_until_it_has_caught_up() {
+    let (mut cluster, _) = shard(&[]);
+    survives(&mut cluster, "first", remove_log);
+    survives(&mut cluster, "second", |node| roll_back(node, "aof"));
+    survives(&mut cluster, "third", truncate_newest_segment);
+    // Any two nodes can elect a leader again.
+    let leader = cluster.leader_of("key");
+    cluster.nodes[leader].kill();
+    set(&cluster, "last");
+}
+
+#[test]
+fn rolled_back_metadata_is_detected_in_both_groups() {
+    let (mut cluster, [leader, follower, _]) = shard(&[]);
+    remember(&cluster.nodes[follower]);
+    // An election changes the shard's vote, and the new leader is recorded in the topology's log.
+    let epoch = |node: &Node| {
+        say(node.address(), "CLUSTER INFO")
+            .lines()
+            .find(|line| line.starts_with("cluster_current_epoch"))
+            .map(str::to_owned)
+    };
+    let before = epoch(&cluster.nodes[follower]);
+    cluster.nodes[leader].kill();
+    set(&cluster, "value");
+    wait::until("the topology changes", || {
+        (epoch(&cluster.nodes[follower]) != before).then_some(())
+    });
+    cluster.nodes[follower].kill();
+    roll_back(&cluster.nodes[follower], "meta");
+    cluster.nodes[follower].restart();
+    assert_eq!(cluster.nodes[follower].log().matches("has lost state").count(), 2);
+    cluster.nodes[leader].restart();
+    wait::until("both groups have caught up", || {
+        (cluster.nodes[follower].log().matches("voting again").count() == 2).then_some(())
+    });
+}
+
+#[test]
+fn the_leader_reveals_a_rollback_of_the_whole_directory() {
+    let (mut cluster, [_, follower, other]) = shard(&[]);
+    cluster.nodes[follower].kill();
+    remember(&cluster.nodes[follower]);
+    cluster.nodes[follower].restart();
+    cluster.nodes[other].kill();
+    set(&cluster, "value");
+    cluster.nodes[follower].kill();
+    roll_back(&cluster.nodes[follower], "");
+    cluster.nodes[follower].restart();
+    wait_for_value(&cluster.nodes[follower], "value");
+    assert!(cluster.nodes[follower].log().contains("which it acknowledged"));
+}
+
+#[test]
+fn a_member_without_its_formation_file_refuses_to_start() {
+    let mut cluster = Cluster::start(2, 1, &ARGUMENTS);
+    cluster.nodes[0].kill();
+    fs::remove_file(cluster.nodes[0].data().join("formation")).expect("it exists");
+    let ended = cluster.nodes[0].run_to_end();
+    assert!(ended.stderr.contains("formation: missing"), "{ended:#?}");
+}
+
+#[test]
+fn a_single_node_refuses_to_start_until_the_loss_is_accepted() {
+    let mut node = Node::start(&[]);
+    assert_eq!(say(node.address(), "SET key old"), "OK");
+    remember(&node);
+    assert_eq!(say(node.address(), "SET key new"), "OK");
+    node.kill();
+    let damages: [fn(&Node); 2] = [remove_log, |node| roll_back(node, "aof")];
+    for damage in damages {
+        damage(&node);
+        let ended = node.run_to_end();
+        assert_eq!(ended.code, Some(1), "{ended:#?}");
+        assert!(ended.stderr.contains("state has been lost"), "{ended:#?}");
+    }
+    cli(&["repair", "--accept-loss", &node.data().to_string_lossy()]).success();
+    node.restart();
+    assert_eq!(say(node.address(), "GET key"), "old");
+}
+
+#[test]
+fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
+    let (mut cluster, [ahead, followers @ ..]) = shard(&["--appendfsync", "no"]);
+    set(&cluster, "kept");
+    for follower in followers {
+        wait_for_value(&cluster.nodes[follower], "kept");
+        remember(&cluster.nodes[follower]);
+    }
+    for number in 0..20 {
+        set(&cluster, &format!("lost-{number}"));
+    }
+    followers.into_iter().for_each(|follower| cluster.nodes[follower].kill());
+    cluster.nodes[ahead].terminate().expect("it runs");
+    for follower in followers {
+        roll_back(&cluster.nodes[follower], "aof");
+        cluster.nodes[follower].restart();
+    }
+    set(&cluster, "new");
+
+    let node = &mut cluster.nodes[ahead];
+    node.restart();
+    wait_for_value(node, "new");
+    let preserved = lost_writes(node);
+    assert_eq!(preserved.matches("SET key lost-").count(), 20, "{preserved}");
+    assert!(!preserved.contains("kept"), "{preserved}");
+    assert!(node.log().contains("lost-writes/acknowledged-"), "{}", node.log());
+    wait::until("the event is recorded", || {
+        let events = cli(&["log", "events", &node.address().to_string()]).stdout;
+        events.contains("acknowledged writes were lost").then_some(())
+    });
+}
