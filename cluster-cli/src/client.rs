@@ -15,7 +15,7 @@ use crate::{
     failure::{Code, Outcome},
     survey::{self, Survey},
     view::View,
-    wire::{Connection, is_transient, refusal},
+    wire::{Connection, is_transient, is_unknown, refusal},
 };
 
 /// An election, or a change of the topology's leader, is over by then.
@@ -85,6 +85,7 @@ impl Client {
                     let failure = refusal(&self.nodes[0], command, &text);
                     match redirection(&text) {
                         Some(elsewhere) => self.follow_redirect(&elsewhere).await,
+                        None if failure.is_from_removed_node() => self.ask_another(),
                         None if is_transient(&text) => {}
                         None => return Err(failure),
                     }
@@ -105,6 +106,15 @@ impl Client {
                 return Err(failure);
             }
             sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Like [`Client::call`], but returns `None` if the node's release does not have the command.
+    pub async fn call_if_known(&mut self, command: &[&str]) -> Outcome<Option<Reply>> {
+        match self.ask(command).await {
+            Ok(Reply::Error(text)) if is_unknown(&text) => Ok(None),
+            Ok(Reply::Error(_)) | Err(_) => self.call(command).await.map(Some),
+            Ok(reply) => Ok(Some(reply)),
         }
     }
 

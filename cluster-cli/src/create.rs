@@ -3,7 +3,8 @@
 //! Every node is asked first whether it is empty and alone; only when all are
 //! does anything change. Then the same plan goes to each of them. A node takes
 //! the plan durably before it answers, and takes the same plan twice without
-//! harm, so whatever fails half-way is repeated until the time is up.
+//! harm, so whatever fails half-way is repeated until the time is up. If the
+//! command is interrupted, a rerun fetches the plan from a node that has it.
 //!
 //! Whoever names one node of a process that runs several means them all.
 //!
@@ -19,15 +20,17 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Create,
+    client::Client,
     confirm::confirm,
     endpoint::Endpoint,
     failure::{Code, Failure, Outcome},
     findings::{Severity, judge},
     hosts,
+    membership::join::{Home, deliver_plan},
     output::{say, show, tell},
     plan::{self, random_bytes},
     progress::Progress,
-    recruit::inspect,
+    recruit::{Found, inspect},
     survey,
     table::counted,
     wire::{Connection, Read},
@@ -53,11 +56,27 @@ pub async fn run(args: &Create) -> Outcome {
     let nodes = hosts::whole(&args.nodes, password).await?;
     let (found, nodes) = inspect(&nodes, password).await?;
     progress.finish();
-    let Some(candidates) = found.into_candidates(args.replicas)? else {
+    let Some(candidates) = found.candidates(args.replicas)? else {
+        if let Found::Partial { member, .. } = &found {
+            tell(format_args!(
+                "{member} was told to form a cluster with these nodes, but not all of them were"
+            ));
+            if args.consent.dry_run {
+                return Ok(());
+            }
+            confirm("Finish forming it?", args.consent.yes)?;
+            resume(&found, password).await?;
+            let mut progress = Progress::new(args.output.json);
+            let deadline = Instant::now() + args.timeout;
+            wait_until_healthy(&nodes, password, deadline, &mut progress).await?;
+            progress.finish();
+            announce(args, Formed::Now, None);
+            return Ok(());
+        }
         announce(args, Formed::Already, None);
         return Ok(());
     };
-    let plan = plan::draw(&candidates, args.replicas)?;
+    let plan = plan::draw(candidates, args.replicas)?;
     if args.consent.dry_run {
         if args.output.json {
             say(plan.without_secret().to_json());
@@ -89,13 +108,25 @@ pub async fn form(
     progress: &mut Progress,
 ) -> Outcome<Formed> {
     let (found, nodes) = inspect(nodes, password).await?;
-    let Some(candidates) = found.into_candidates(replicas)? else {
+    let Some(candidates) = found.candidates(replicas)? else {
+        resume(&found, password).await?;
         wait_until_healthy(&nodes, password, Instant::now() + timeout, progress).await?;
         return Ok(Formed::Already);
     };
-    let plan = plan::draw(&candidates, replicas)?;
+    let plan = plan::draw(candidates, replicas)?;
     carry_out(&plan, &nodes, password, timeout, progress).await?;
     Ok(Formed::Now)
+}
+
+/// Passes the plan from a node that has it to those that do not.
+async fn resume(found: &Found, password: Option<&str>) -> Outcome {
+    let Found::Partial { view, member, missing } = found else { return Ok(()) };
+    let mut client = Client::open(member, password).await?;
+    for node in missing {
+        let home = view.home_of(&node.id()).expect("the plan has exactly the named nodes");
+        deliver_plan(&mut client, node, Home::Shard(&view.shards[home].id)).await?;
+    }
+    Ok(())
 }
 
 fn announce(args: &Create, formed: Formed, plan: Option<&Plan>) {
@@ -136,8 +167,8 @@ async fn carry_out(
         let hopeless = failed.iter().any(|(_, failure)| failure.code == Code::Refused);
         if hopeless || Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
-                "{} of {} nodes did not take the plan, the first is {node} ({failure}); empty the \
-                 nodes' data directories and create the cluster anew",
+                "{} of {} nodes did not take the plan, the first is {node} ({failure}); run the \
+                 command again",
                 failed.len(),
                 nodes.len()
             )));

@@ -46,6 +46,11 @@ impl Failure {
         Self::new(Code::Unreachable, message)
     }
 
+    /// Whether the node refused because its cluster has removed it.
+    pub fn is_from_removed_node(&self) -> bool {
+        self.message.contains("was removed from its cluster")
+    }
+
     /// Begun, not finished.
     pub fn unfinished(message: impl Into<String>) -> Self {
         Self::new(Code::Unfinished, message)

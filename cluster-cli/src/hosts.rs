@@ -7,12 +7,16 @@
 use futures::future::try_join_all;
 
 use crate::{
-    address::Address, endpoint::Endpoint, failure::Outcome, survey::fields, wire::Connection,
+    address::Address, endpoint::Endpoint, failure::Outcome, recruit::while_restarting,
+    survey::fields, wire::Connection,
 };
 
 /// The nodes that were named, each followed by the others of its process that were not.
 pub async fn whole(named: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Endpoint>> {
-    let neighbours = try_join_all(named.iter().map(|node| ask(node, password))).await?;
+    let neighbours = try_join_all(
+        named.iter().map(|node| while_restarting(async move || ask(node, password).await)),
+    )
+    .await?;
     let named: Vec<Address> = named.iter().map(|node| node.address().clone()).collect();
     Ok(line_up(&named, neighbours).into_iter().map(Endpoint::seed).collect())
 }

@@ -3,6 +3,7 @@
 pub use quoris_survey::naming::{letter, short};
 
 use crate::{
+    address::Address,
     failure::{Failure, Outcome},
     view::{Member, Shard, View},
 };
@@ -53,10 +54,16 @@ impl Named for View {
 }
 
 fn is_member(name: &str, member: &Member) -> bool {
-    member.address.to_string() == name || is_id(name, &member.id)
+    is_node(name, &member.address, &member.id)
 }
 
-fn is_id(name: &str, id: &str) -> bool {
+/// Whether `name` is the address of a node or a prefix of its ID.
+pub fn is_node(name: &str, address: &Address, id: &str) -> bool {
+    address.to_string() == name || is_id(name, id)
+}
+
+/// Whether `name` is a long enough prefix of `id`.
+pub fn is_id(name: &str, id: &str) -> bool {
     name.len() >= ID_DIGITS_MIN && id.starts_with(name)
 }
 

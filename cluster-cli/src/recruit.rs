@@ -2,16 +2,18 @@
 //! they want to be reached, and whether they are empty and alone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use quoris_topology::{Address as Place, NodeId};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     address::Address,
     endpoint::Endpoint,
-    failure::{Failure, Outcome},
+    failure::{Code, Failure, Outcome},
     plan::Candidate,
-    survey::{fields, key_count},
+    survey::{Fields, fields, key_count},
     table::counted,
     tls,
     view::View,
@@ -20,7 +22,25 @@ use crate::{
 
 const BUS_PORT_OFFSET: u16 = 10_000;
 
+/// How long a node may be unreachable while it restarts as a member, and how often it is tried.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
+const RESTART_POLL: Duration = Duration::from_millis(100);
+
+/// Repeats `attempt` for a moment while its node is unreachable. An interrupted command may have
+/// just given the node a plan, after which it restarts.
+pub async fn while_restarting<T>(attempt: impl AsyncFn() -> Outcome<T>) -> Outcome<T> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {}
+            outcome => return outcome,
+        }
+        sleep(RESTART_POLL).await;
+    }
+}
+
 /// A node as it was found.
+#[derive(Clone)]
 pub struct Recruit {
     /// Where it was found.
     pub address: Address,
@@ -35,7 +55,7 @@ pub struct Recruit {
 
 /// `cluster_join_state` in `CLUSTER INFO`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum JoinState {
+pub enum JoinState {
     Standalone,
     Waiting,
     Claimed,
@@ -43,8 +63,14 @@ enum JoinState {
 }
 
 impl JoinState {
-    fn parse(text: Option<&str>) -> Self {
-        match text {
+    /// Whether the node serves no data until it joins a cluster.
+    pub fn awaits_join(self) -> bool {
+        matches!(self, Self::Waiting | Self::Claimed)
+    }
+
+    /// Reads it from the fields of `CLUSTER INFO`.
+    pub fn of(info: &Fields) -> Self {
+        match info.get("cluster_join_state").map(String::as_str) {
             Some("waiting") => Self::Waiting,
             Some("claimed") => Self::Claimed,
             Some("joined") => Self::Joined,
@@ -59,14 +85,23 @@ pub enum Found {
     Fresh(Vec<Candidate>),
     /// They are one cluster already, with nobody else in it.
     Formed(View),
+    /// The same, but these nodes have not received the plan, because `create` was interrupted.
+    Partial {
+        /// The cluster as it was planned.
+        view: View,
+        /// A node that has the plan.
+        member: Endpoint,
+        /// The nodes that do not.
+        missing: Vec<Recruit>,
+    },
 }
 
 impl Found {
     /// The nodes to plan with; none if they already are the cluster asked for.
-    pub fn into_candidates(self, replicas: usize) -> Outcome<Option<Vec<Candidate>>> {
+    pub fn candidates(&self, replicas: usize) -> Outcome<Option<&[Candidate]>> {
         match self {
             Self::Fresh(candidates) => Ok(Some(candidates)),
-            Self::Formed(view) => {
+            Self::Formed(view) | Self::Partial { view, .. } => {
                 let odd = view.shards.iter().find(|shard| shard.members.len() != replicas + 1);
                 odd.map_or(Ok(None), |shard| {
                     Err(Failure::refused(format!(
@@ -121,10 +156,20 @@ async fn ask_all(nodes: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Recr
     if let Some(node) = nodes.iter().find(|node| !named.insert(*node)) {
         return Err(Failure::refused(format!("{node} is named twice; name each node once")));
     }
-    try_join_all(nodes.iter().map(|node| ask(node, password))).await
+    // The cluster ID of a node changes when it joins, so each attempt starts from the address.
+    let ask = |node: &Endpoint| {
+        let address = node.address().clone();
+        while_restarting(async move || ask(&Endpoint::seed(address.clone()), password).await)
+    };
+    try_join_all(nodes.iter().map(ask)).await
 }
 
 impl Recruit {
+    /// Its node ID.
+    pub fn id(&self) -> String {
+        self.candidate.id.to_string()
+    }
+
     /// An endpoint for this node that stays valid while the node joins a cluster.
     pub fn endpoint(&self) -> Endpoint {
         Endpoint::joining(self.address.clone(), self.candidate.id.to_string())
@@ -137,7 +182,7 @@ impl Recruit {
 
     /// Whether it serves no data until it joins a cluster.
     pub fn awaits_join(&self) -> bool {
-        matches!(self.join_state, JoinState::Waiting | JoinState::Claimed)
+        self.join_state.awaits_join()
     }
 
     /// Whether it can join without destroying data. A claimed node preserves its keys when it joins.
@@ -203,11 +248,13 @@ fn judge(recruits: &[Recruit]) -> Outcome<Found> {
         return Ok(Found::Formed(recruits[0].view.clone()));
     }
     if let Some(member) = members.first() {
-        return Err(Failure::refused(format!(
-            "{} was told to form a cluster with these nodes, but not all of them were; stop them, \
-             empty their data directories and create it anew",
-            member.address
-        )));
+        let missing: Vec<_> = recruits.iter().filter(|node| !node.has_joined()).cloned().collect();
+        missing.iter().try_for_each(Recruit::check_empty)?;
+        return Ok(Found::Partial {
+            view: member.view.clone(),
+            member: member.endpoint(),
+            missing,
+        });
     }
     if let Some(claimed) = recruits.iter().find(|node| node.lost_writes().is_some()) {
         return Err(Failure::refused(format!(
@@ -229,7 +276,7 @@ pub async fn ask(address: &Endpoint, password: Option<&str>) -> Outcome<Recruit>
     })?;
     let view = node.view().await?;
     let info = fields(&node.call(&["CLUSTER", "INFO"]).await?);
-    let join_state = JoinState::parse(info.get("cluster_join_state").map(String::as_str));
+    let join_state = JoinState::of(&info);
     let key_count = key_count(&fields(&node.call(&["INFO", "keyspace"]).await?));
     let settings = settings(&mut node).await?;
     Ok(Recruit {
@@ -340,8 +387,8 @@ mod tests {
     #[test]
     fn a_cluster_of_another_shape_is_not_the_one_asked_for() {
         let formed = || judge(&together(&[1, 2, 3])).expect("they are one cluster");
-        assert!(matches!(formed().into_candidates(0), Ok(None)));
-        assert!(formed().into_candidates(2).is_err());
+        assert!(matches!(formed().candidates(0), Ok(None)));
+        assert!(formed().candidates(2).is_err());
     }
 
     #[test]
@@ -355,7 +402,7 @@ mod tests {
         assert!(refusal(&part).contains("already belongs to a cluster of 3 nodes"));
         let mut half = together(&[1, 2]);
         half[1] = alone(2);
-        assert!(refusal(&half).contains("but not all of them were"));
+        assert!(matches!(judge(&half), Ok(Found::Partial { missing, .. }) if missing.len() == 1));
     }
 
     #[test]

@@ -21,6 +21,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use crate::damage::Damage;
+use crate::faults::losses;
 use crate::random::Random;
 use crate::transport::SimulatedTcp;
 use crate::world::{BUS_PORT, PORT};
@@ -41,6 +42,8 @@ pub struct Machine {
     pub disk: MemoryDisk,
     /// A byte of the disk that has changed by itself.
     pub damage: RefCell<Option<Damage>>,
+    /// Files were removed or rolled back, and the node has not started successfully since.
+    pub has_lost_files: Cell<bool>,
     /// How long each sync of the log takes, in milliseconds; 0 for a disk that is well.
     pub sync_ms: Arc<AtomicU64>,
     /// Its wall clock and boot clock.
@@ -77,7 +80,9 @@ impl Machine {
         };
         let damage = self.damage.take();
         let is_damaged = damage.is_some_and(|damage| damage.undo(&self.disk));
-        if self.disk.fault_count() == faults && !is_damaged {
+        if self.has_lost_files.take() {
+            losses::wipe(&self.disk);
+        } else if self.disk.fault_count() == faults && !is_damaged {
             return Err(format!("{} has ended, and its disk is well: {why}", self.name).into());
         }
         *self.last_words.borrow_mut() = Some(why);
@@ -90,6 +95,7 @@ impl Machine {
             let node =
                 Node::start(config(&self.ip, self.appendfsync, self.timeout_ms.get()), &world)
                     .await?;
+            self.has_lost_files.set(false);
             *self.running.borrow_mut() = Rc::downgrade(node.gateway());
             let running = Rc::downgrade(node.gateway());
             let snapshots = spawn_local(take_snapshots(running, Rc::clone(&self.snapshot)));
@@ -182,6 +188,8 @@ fn config(ip: &str, appendfsync: &str, timeout_ms: u64) -> Config {
         appendfsync,
         "--cluster-node-timeout",
         &timeout_ms.to_string(),
+        "--cluster-require-join",
+        "yes",
         "--protected-mode",
         "no",
         "--tls-cluster",

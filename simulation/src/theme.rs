@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use quoris_shard::ENGINE_VERSION;
 
 use crate::faults::{
-    Fault, clocks, disks, leaders, links, members, moves, power, releases, snapshots,
+    Fault, clocks, disks, leaders, links, losses, members, moves, power, releases, snapshots,
 };
 use crate::random::Random;
 use crate::workload::Workload;
@@ -28,6 +28,8 @@ pub enum Theme {
     Upgrades,
     /// Nobody syncs the log, and followers lose power.
     Unsynced,
+    /// Files are lost or rolled back, and data directories are wiped.
+    Losses,
 }
 
 /// The nodes of a run.
@@ -71,7 +73,7 @@ const OUTAGES: Mix = &[
 
 impl Theme {
     /// All of them, each with its share in the runs of which nobody says what they are about.
-    const ALL: [(u64, Theme); 7] = [
+    const ALL: [(u64, Theme); 8] = [
         (3, Theme::Outages),
         (2, Theme::Storage),
         (3, Theme::Moves),
@@ -79,6 +81,7 @@ impl Theme {
         (1, Theme::Clocks),
         (1, Theme::Upgrades),
         (1, Theme::Unsynced),
+        (1, Theme::Losses),
     ];
 
     /// What a run is about if nobody says so.
@@ -96,7 +99,7 @@ impl Theme {
             timeout_ms: 400,
         };
         match self {
-            Theme::Outages | Theme::Storage => shape,
+            Theme::Outages | Theme::Storage | Theme::Losses => shape,
             Theme::Clocks => Shape { timeout_ms: 1600, ..shape },
             Theme::Unsynced => Shape { appendfsync: "no", ..shape },
             Theme::Moves => Shape { shards: 2, ..shape },
@@ -111,6 +114,7 @@ impl Theme {
             Theme::Outages | Theme::Members | Theme::Upgrades => OUTAGES,
             // Nothing is lost for as long as the leader remembers.
             Theme::Unsynced => &[(1, power::crash_follower)],
+            Theme::Losses => &[(4, losses::lose_files), (1, power::crash_all), (1, power::kill)],
             Theme::Storage => &[
                 (2, disks::failing),
                 (1, disks::full),
@@ -154,7 +158,7 @@ impl Theme {
                 (1, snapshots::take),
                 (2, leaders::hand_over),
             ],
-            Theme::Unsynced => &[(1, snapshots::take)],
+            Theme::Unsynced | Theme::Losses => &[(1, snapshots::take)],
             Theme::Upgrades => &[
                 (4, releases::upgrade),
                 (2, moves::start),
@@ -173,7 +177,7 @@ impl Theme {
     /// How many events there can be between two turns of faults.
     pub(crate) fn events_per_pause(self) -> u64 {
         match self {
-            Theme::Outages | Theme::Storage | Theme::Clocks | Theme::Unsynced => 1,
+            Theme::Outages | Theme::Storage | Theme::Clocks | Theme::Unsynced | Theme::Losses => 1,
             Theme::Moves | Theme::Members | Theme::Upgrades => 2,
         }
     }

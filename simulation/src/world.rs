@@ -161,6 +161,20 @@ impl Nodes {
         }
     }
 
+    /// If the node refuses its next start, its operator empties the data directory.
+    pub fn wipe_if_refused(&self, at: usize) {
+        self.machines[at].has_lost_files.set(true);
+    }
+
+    /// Whether every machine runs a member that votes in both of its groups.
+    pub fn all_vote(&self) -> bool {
+        let votes = |node: &Gateway| {
+            node.shard.joined().is_some_and(|group| group.votes())
+                && node.cluster().topology_group().is_some_and(|group| group.votes())
+        };
+        self.members().filter(|(_, node)| votes(node)).count() == self.machines.len()
+    }
+
     /// The nodes that run.
     pub fn running(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
         let running = |(at, machine): (usize, &Rc<Machine>)| Some((at, machine.node()?));

@@ -42,6 +42,7 @@ fn every_theme_breaks_no_invariant() {
         (Theme::Clocks, 1),
         (Theme::Upgrades, 1),
         (Theme::Unsynced, 23),
+        (Theme::Losses, 1),
     ] {
         let report = Scenario { theme: Some(theme), ..Scenario::new(seed) }.run();
         assert_eq!(report.violation, None, "{theme:?}");

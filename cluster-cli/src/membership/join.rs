@@ -44,7 +44,18 @@ pub async fn invite(client: &mut Client, node: &Recruit, home: Home<'_>) -> Outc
     if let Some(warning) = node.lost_writes() {
         tell(format_args!("warning: {warning}"));
     }
-    let (id, place) = (node.candidate.id.to_string(), &node.candidate.place);
+    deliver_plan(client, node, home).await.map_err(|failure| {
+        Failure::unfinished(format!(
+            "the cluster expects {}, but that did not take its invitation ({failure}); run the \
+             command again",
+            node.address
+        ))
+    })
+}
+
+/// Gets a plan for the node from the cluster and hands it over, retrying transient failures.
+pub async fn deliver_plan(client: &mut Client, node: &Recruit, home: Home<'_>) -> Outcome {
+    let (id, place) = (node.id(), &node.candidate.place);
     let (port, bus_port) = (place.port.to_string(), place.bus_port.to_string());
     let mut command = vec!["CLUSTER", "INVITE", &id, &place.host, &port, &bus_port];
     match home {
@@ -64,11 +75,7 @@ pub async fn invite(client: &mut Client, node: &Recruit, home: Home<'_>) -> Outc
         match introduce(client, node, &command).await {
             Ok(()) => return Ok(()),
             Err(failure) if is_final(&failure) || Instant::now() >= deadline => {
-                return Err(Failure::unfinished(format!(
-                    "the cluster expects {}, but that did not take its invitation ({failure}); run \
-                     the command again",
-                    node.address
-                )));
+                return Err(failure);
             }
             Err(_) => sleep(backoff.next_delay()).await,
         }
@@ -97,7 +104,7 @@ pub async fn wait_until_in(
     progress: &mut Progress,
 ) -> Outcome<View> {
     let deadline = Instant::now() + timeout;
-    let ids: Vec<String> = nodes.iter().map(|node| node.candidate.id.to_string()).collect();
+    let ids: Vec<String> = nodes.iter().map(Recruit::id).collect();
     loop {
         let missing = match client.survey().await {
             Ok(survey) => {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::departures::{self, Departures, Leaver};
 use crate::{
     args::Pace,
     client::Client,
     failure::{Failure, Outcome},
     progress::Progress,
     survey::{fields, number},
-    view::Member,
     wire::Connection,
 };
 
@@ -20,7 +20,7 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 /// returns they may be switched off.
 pub async fn forget(
     client: &mut Client,
-    nodes: &[&Member],
+    nodes: &[Leaver],
     timeout: Duration,
     pace: &Pace,
 ) -> Outcome {
@@ -35,7 +35,7 @@ pub async fn forget(
     Ok(())
 }
 
-async fn ask_to_forget(client: &mut Client, node: &Member, timeout: Duration) -> Outcome {
+async fn ask_to_forget(client: &mut Client, node: &Leaver, timeout: Duration) -> Outcome {
     let deadline = Instant::now() + timeout;
     let mut backoff = crate::retry::backoff();
     loop {
@@ -57,26 +57,59 @@ async fn ask_to_forget(client: &mut Client, node: &Member, timeout: Duration) ->
     }
 }
 
-async fn wait_until_out(client: &mut Client, node: &Member, timeout: Duration) -> Outcome {
+async fn wait_until_out(client: &mut Client, node: &Leaver, timeout: Duration) -> Outcome {
     let deadline = Instant::now() + timeout;
-    while client.view().await?.home_of(&node.id).is_some()
-        || is_needed(client, node).await.unwrap_or(false)
-    {
+    loop {
+        let reason = match is_out(client, node).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => "the remaining nodes may still need its vote".to_owned(),
+            Err(failure) => failure.to_string(),
+        };
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
-                "{} is still on its way out and has to keep running; the cluster goes on by itself, \
-                 see `cluster-cli status`",
+                "{} is still on its way out and has to keep running ({reason}); the cluster goes on \
+                 by itself, see `cluster-cli status`",
                 node.address
             )));
         }
         sleep(POLL_EVERY).await;
     }
-    Ok(())
 }
 
-/// Whether the node runs, and a group may still need its vote to go on without it.
-async fn is_needed(client: &Client, node: &Member) -> Outcome<bool> {
+/// Whether no Raft group needs the node any more. A node that cannot be asked may be dead, but it
+/// may as well be slow or have refused the login, so then the remaining nodes are asked instead.
+async fn is_out(client: &mut Client, node: &Leaver) -> Outcome<bool> {
+    let view = client.view().await?;
+    if view.home_of(&node.id).is_some() {
+        return Ok(false);
+    }
+    if let Ok(is_released) = is_released(client, node).await {
+        return Ok(is_released);
+    }
+    // A shard without slots has nothing to lose; then only the topology group matters.
+    let shard = view.shards.iter().find(|shard| shard.id == node.shard && !shard.slots.is_empty());
+    let witnesses: Vec<_> = match shard {
+        Some(shard) => shard.leader().into_iter().collect(),
+        None => view.members().filter(|member| member.shard != node.shard).collect(),
+    };
+    let mut outcome = Ok(false);
+    for witness in witnesses {
+        outcome = async {
+            let mut witness = Connection::open(&witness.endpoint(), client.password()).await?;
+            let departures = Departures::read(&witness.call(&departures::COMMAND).await?);
+            let is_removed = witness.view().await?.home_of(&node.id).is_none();
+            Ok(is_removed && departures.of(&node.id).is_some_and(|it| !it.is_raft_member))
+        }
+        .await;
+        if matches!(outcome, Ok(true)) {
+            break;
+        }
+    }
+    outcome
+}
+
+async fn is_released(client: &Client, node: &Leaver) -> Outcome<bool> {
     let mut connection = Connection::open(&node.endpoint(), client.password()).await?;
     let info = fields(&connection.call(&["CLUSTER", "INFO"]).await?);
-    Ok(number(&info, "cluster_node_released") == Some(0))
+    Ok(number(&info, "cluster_node_released") != Some(0))
 }

@@ -1,8 +1,13 @@
 //! Nodes and shards that come and go while the cluster works: `add-node`,
 //! `remove-node`, `replace-node`, `add-shard` and `remove-shard`.
+//!
+//! Each command validates all of its arguments before it changes anything, and derives its steps from
+//! the current state of the cluster, so that it can be interrupted at any point and rerun.
 
-mod join;
+mod departures;
+pub mod join;
 mod leave;
+mod replace;
 mod seats;
 mod shards;
 
@@ -11,23 +16,29 @@ use std::collections::BTreeMap;
 use quoris_topology::SHARD_MEMBERS_MAX;
 use serde_json::json;
 
+pub use self::replace::replace_node;
 pub use self::shards::{add_shard, remove_shard};
 use self::{
+    departures::{Departures, Leaver},
     join::{Home, invite, wait_until_in},
     leave::forget,
     seats::{Site, crowding, seat},
 };
 use crate::{
-    args::{AddNode, Pace, RemoveNode, ReplaceNode},
+    address::Address,
+    args::{AddNode, Pace, RemoveNode},
     client::Client,
     confirm::confirm,
-    failure::Outcome,
-    naming::{Named, letter},
+    endpoint::Endpoint,
+    failure::{Failure, Outcome},
+    naming::{Named, is_node, letter},
     output::{say, tell},
     progress::Progress,
-    recruit::{Recruit, newcomers},
+    recruit::{JoinState, Recruit, newcomers, while_restarting},
+    survey::fields,
     table::counted,
     view::{Member, View},
+    wire::{Connection, Read},
 };
 
 /// Runs `add-node`.
@@ -36,20 +47,29 @@ pub async fn add_node(args: &AddNode) -> Outcome {
     let mut client = open(pace).await?;
     let view = client.view().await?;
     let nodes = newcomers(&args.nodes, client.password(), &view).await?;
-    let seats = match &args.shard {
-        Some(name) => vec![view.shard_place(name)?; nodes.len()],
-        None => choose_seats(&nodes, &view),
+    // A node that an earlier, interrupted run has invited stays where that put it.
+    let home = |node: &Recruit| view.home_of(&node.id());
+    let seats = if let Some(name) = &args.shard {
+        let place = view.shard_place(name)?;
+        nodes.iter().try_for_each(|node| require_free_for(node, place, &view))?;
+        vec![place; nodes.len()]
+    } else {
+        let chosen = nodes.iter().zip(choose_seats(&nodes, &view));
+        chosen.map(|(node, seat)| home(node).unwrap_or(seat)).collect()
     };
-    // Whoever was invited by an earlier, interrupted call stays where that put it.
-    let home = |node: &Recruit| view.home_of(&node.candidate.id.to_string());
-    let seats: Vec<usize> =
-        nodes.iter().zip(seats).map(|(node, seat)| home(node).unwrap_or(seat)).collect();
     let mut plan = Plan::default();
     for (node, place) in nodes.iter().zip(&seats) {
         plan.step(format!("{} joins shard {}", node.address, letter(*place)));
     }
     let joining = nodes.iter().zip(&seats).filter(|(node, _)| home(node).is_none());
-    plan.notes(&sizes_after(&view, &joining.map(|(_, seat)| *seat).collect::<Vec<_>>()));
+    let sizes = sizes_after(&view, &joining.map(|(_, seat)| *seat).collect::<Vec<_>>());
+    if let Some((place, size)) = sizes.iter().find(|(_, size)| *size > SHARD_MEMBERS_MAX) {
+        return Err(Failure::refused(format!(
+            "shard {} would have {size} nodes; at most {SHARD_MEMBERS_MAX} are possible",
+            letter(*place)
+        )));
+    }
+    plan.notes(&sizes);
     if !plan.agree(pace)? {
         return Ok(());
     }
@@ -68,17 +88,33 @@ pub async fn remove_node(args: &RemoveNode) -> Outcome {
     let pace = &args.pace;
     let mut client = open(pace).await?;
     let view = client.view().await?;
-    let nodes: Vec<&Member> =
-        args.nodes.iter().map(|name| view.member_named(name)).collect::<Outcome<_>>()?;
+    let departures = Departures::fetch(&mut client).await?;
+    let mut nodes: Vec<Leaver> = Vec::new();
+    for name in &args.nodes {
+        let node = leaver_named(name, &view, &departures)?;
+        if !nodes.contains(&node) {
+            nodes.push(node);
+        }
+    }
     let mut plan = Plan::default();
     let mut leaving: BTreeMap<usize, usize> = BTreeMap::new();
     for node in &nodes {
-        let home = view.home_of(&node.id).expect("a member has a home");
-        *leaving.entry(home).or_default() += 1;
-        plan.step(format!("{} leaves shard {} for good", node.address, letter(home)));
+        if let Some(home) = view.home_of(&node.id) {
+            *leaving.entry(home).or_default() += 1;
+            plan.step(format!("{} leaves shard {} for good", node.address, letter(home)));
+        } else {
+            plan.step(format!("{} has already been removed", node.address));
+        }
     }
     for (home, count) in leaving {
-        plan.notes(&[(home, view.shards[home].members.len().saturating_sub(count))]);
+        let shard = &view.shards[home];
+        if count == shard.members.len() && !shard.slots.is_empty() {
+            return Err(Failure::refused(format!(
+                "shard {} owns slots and would have no node left; use `cluster-cli remove-shard`",
+                letter(home)
+            )));
+        }
+        plan.notes(&[(home, shard.members.len() - count)]);
     }
     if !plan.agree(pace)? {
         return Ok(());
@@ -94,54 +130,70 @@ pub async fn remove_node(args: &RemoveNode) -> Outcome {
     Ok(())
 }
 
-/// Runs `replace-node`: the new one comes in first, so that the shard is never smaller than it is. Only
-/// a full shard, which can spare a node, makes room before.
-pub async fn replace_node(args: &ReplaceNode) -> Outcome {
-    let pace = &args.pace;
-    let mut client = open(pace).await?;
-    let view = client.view().await?;
-    let old = view.member_named(&args.old)?;
-    let home = view.home_of(&old.id).expect("a member has a home");
-    let new = newcomers(std::slice::from_ref(&args.new), client.password(), &view).await?;
-    let mut plan = Plan::default();
-    plan.step(format!("{} joins shard {} and catches up", args.new, letter(home)));
-    plan.step(format!("{} leaves it for good", old.address));
-    let is_invited = view.home_of(&new[0].candidate.id.to_string()).is_some();
-    let is_full = view.shards[home].members.len() >= SHARD_MEMBERS_MAX && !is_invited;
-    if is_full {
-        plan.notes.push(format!("the shard has no room for more, so {} leaves first", old.address));
+/// The member with this address or ID, or else the node that was last removed under that name.
+fn leaver_named(name: &str, view: &View, departures: &Departures) -> Outcome<Leaver> {
+    let is_member = view.members().any(|member| is_node(name, &member.address, &member.id));
+    match departures.removed_node(name, view) {
+        Some(departure) if !is_member => Ok(departure.node.clone()),
+        _ => view.member_named(name).map(Leaver::of),
     }
-    if !plan.agree(pace)? {
-        return Ok(());
-    }
-    if is_full {
-        forget(&mut client, &[old], args.timeout, pace).await?;
-    }
-    invite(&mut client, &new[0], Home::Shard(&view.shards[home].id)).await?;
-    settle(&mut client, &new, args.timeout, pace).await?;
-    if pace.detach {
-        let rest =
-            if is_full { "" } else { "; once it has, run the command again to take out the other" };
-        done(pace, &format!("{} is joining{rest}", args.new));
-        return Ok(());
-    }
-    if !is_full {
-        forget(&mut client, &[old], args.timeout, pace).await?;
-    }
-    done(pace, &format!("{} has taken the place of {}", args.new, old.address));
-    Ok(())
 }
 
+/// Refuses a node that is a member of another shard than the one at `place`.
+fn require_free_for(node: &Recruit, place: usize, view: &View) -> Outcome {
+    match view.home_of(&node.id()) {
+        Some(home) if home != place => Err(Failure::refused(format!(
+            "{} is a member of shard {} and cannot join shard {}; name an empty node",
+            node.address,
+            letter(home),
+            letter(place)
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Connects through `--node`, even if an earlier run of the command has removed that node.
 async fn open(pace: &Pace) -> Outcome<Client> {
-    Client::open(&pace.node, pace.access.password.as_deref()).await
+    let password = pace.access.password.as_deref();
+    let mut seed = while_restarting(async || {
+        Connection::open(&Endpoint::seed(pace.node.address().clone()), password).await
+    })
+    .await?;
+    let info = fields(&seed.call(&["CLUSTER", "INFO"]).await?);
+    if JoinState::of(&info).awaits_join() {
+        return Err(Failure::refused(format!(
+            "{} has not joined a cluster; name a member with --node",
+            pace.node
+        )));
+    }
+    let failure = match Client::open(&pace.node, password).await {
+        Err(failure) if failure.is_from_removed_node() => failure,
+        outcome => return outcome,
+    };
+    let listed = seed.call(&["CLUSTER", "NODES"]).await?.text().unwrap_or_default();
+    for peer in listed.lines().filter_map(listed_node) {
+        if let Ok(client) = Client::open(&peer, password).await {
+            return Ok(client);
+        }
+    }
+    Err(failure)
 }
 
-/// The smallest shards first, hosts and zones apart.
+/// The node in a line of `CLUSTER NODES`: `<id> <ip>:<port>@<bus port> ...`.
+fn listed_node(line: &str) -> Option<Endpoint> {
+    let (id, rest) = line.split_once(' ')?;
+    let (host, port) = rest.split_once('@')?.0.rsplit_once(':')?;
+    Some(Endpoint::joining(Address::new(host, port.parse().ok()?), id.to_owned()))
+}
+
+/// The smallest shards first, hosts and zones apart. Nodes that have joined in an earlier run do not
+/// count as members, so that a rerun makes the same choice.
 fn choose_seats(nodes: &[Recruit], view: &View) -> Vec<usize> {
     let site =
         |member: &Member| Site { host: member.address.host.clone(), zone: member.zone.clone() };
-    let shards: Vec<Vec<Site>> =
-        view.shards.iter().map(|shard| shard.members.iter().map(site).collect()).collect();
+    let is_old = |member: &&Member| nodes.iter().all(|node| node.id() != member.id);
+    let sites = view.shards.iter().map(|shard| shard.members.iter().filter(is_old).map(site));
+    let shards: Vec<Vec<Site>> = sites.map(Iterator::collect).collect();
     seat(&nodes.iter().map(site_of).collect::<Vec<_>>(), &shards)
 }
 

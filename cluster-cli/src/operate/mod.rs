@@ -194,7 +194,7 @@ fn holder(found: &Recruit) -> Holder {
 async fn was_removed(node: &Endpoint, password: Option<&str>) -> bool {
     let Ok(mut connection) = Connection::open(node, password).await else { return false };
     let said = connection.call(&["CLUSTER", "SHARDS"]).await;
-    said.is_err_and(|failure| failure.to_string().contains("was removed from its cluster"))
+    said.is_err_and(|failure| failure.is_from_removed_node())
 }
 
 /// Empties a removed node, and waits until it is back.

@@ -96,21 +96,42 @@ pub fn next_step(seats: &[Seat], view: Option<&View>, copies: usize, resets: boo
         };
     };
     let empty: Vec<&Seat> = seats.iter().filter(|seat| seat.is_empty()).collect();
+    // These have been invited, but have not taken their plan. They may all be needed for a quorum.
+    let is_invited =
+        |seat: &&Seat| matches!(&seat.holder, Holder::Empty(id) if view.home_of(id).is_some());
+    let invited: Vec<Address> =
+        seats.iter().filter(is_invited).map(|seat| seat.address.clone()).collect();
+    if !invited.is_empty() {
+        return Step::Join(invited);
+    }
     for seat in &empty {
-        let Holder::Empty(id) = &seat.holder else { continue };
-        if view.home_of(id).is_some() {
-            // It has been invited, but has not taken that.
-            return Step::Join(vec![seat.address.clone()]);
-        }
         // Who answers at the address of a member and is empty has lost its data.
         if let Some(lost) = view.members().find(|member| member.address == seat.address) {
             return Step::Replace(lost.id.clone(), seat.address.clone());
         }
     }
+    if let Some(replaced) = view.members().find(|member| is_replaced(member, seats, view)) {
+        return Step::Remove(replaced.id.clone());
+    }
     let meant = seats.len() / copies;
     take_out(seats, view, &empty, copies, meant)
         .or_else(|| bring_in(seats, view, &empty, copies))
         .unwrap_or_else(|| silence.map_or(Step::Rest, |reason| Step::Wait(reason.into())))
+}
+
+/// Whether a replacement was interrupted: another member of the shard has this one's address and
+/// answers there, and this one is nowhere else.
+fn is_replaced(member: &Member, seats: &[Seat], view: &View) -> bool {
+    let answers_at = |member: &Member| {
+        let seat = seats.iter().find(|seat| seat.holder == Holder::Member(member.id.clone()));
+        seat.map(|seat| seat.address.clone())
+    };
+    let is_successor = |other: &Member| {
+        other.address == member.address && answers_at(other).as_ref() == Some(&member.address)
+    };
+    let mut peers =
+        view.home_of(&member.id).into_iter().flat_map(|home| &view.shards[home].members);
+    answers_at(member).is_none() && peers.any(is_successor)
 }
 
 /// Whether a member is at one of the addresses, by whatever name the cluster knows it.

@@ -58,6 +58,9 @@ impl Cluster {
         if self.awaits_join() {
             return Err("this node has not joined its cluster yet: ask a member".to_owned());
         }
+        if let Some(plan) = self.founding_plan_for(node) {
+            return Ok(plan);
+        }
         self.make_known(local).await?;
         let topology = self.topology();
         let change = match topology.node(node) {
@@ -74,6 +77,23 @@ impl Cluster {
             hash_seed,
         );
         plan.ok_or_else(|| format!("node {node} was removed meanwhile"))
+    }
+
+    /// The plan that formed the cluster, if `node` is in it but seems not to have received it. That
+    /// needs no quorum, which a cluster whose creation was interrupted may not have.
+    fn founding_plan_for(&self, node: NodeId) -> Option<Plan> {
+        let plan = self.formation.plan();
+        let is_planned = plan.guest.is_none() && plan.node(node).is_some();
+        let is_missing = node != self.formation.me() && !self.has_heard(node);
+        (is_planned && is_missing && self.topology().node(node).is_some()).then(|| plan.clone())
+    }
+
+    /// Records that `successor` is to replace `node`, so that the replacement can be resumed.
+    ///
+    /// # Errors
+    /// Why it was not recorded.
+    pub async fn set_successor(&self, node: NodeId, successor: NodeId) -> Result<(), String> {
+        self.agree(&Change::SetSuccessor { node, successor }).await
     }
 
     /// Removes a node for good, if the cluster can go on without it.

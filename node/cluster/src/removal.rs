@@ -77,11 +77,15 @@ impl Cluster {
 
     /// What a removed node of a shard is to be told that has sent a ping.
     pub(super) fn notice_for(&self, node: RaftId, shard: Option<ShardId>) -> Notice {
-        let mut groups = self.shard_group().into_iter().chain(self.topology_group());
-        // Who is new in a group cannot tell yet.
-        let may_count = |group: GroupHandle| group.has_member(node) || !group.has_members();
         let is_disbanded = shard.is_some_and(|shard| self.topology().shard(shard).is_none());
-        Notice { is_counted: groups.any(may_count), is_disbanded }
+        Notice { is_counted: self.may_count_on(node), is_disbanded }
+    }
+
+    /// Whether one of this node's two Raft groups may still have `node` as a member.
+    pub fn may_count_on(&self, node: RaftId) -> bool {
+        let mut groups = self.shard_group().into_iter().chain(self.topology_group());
+        // A node that is new in a group cannot tell yet.
+        groups.any(|group: GroupHandle| group.has_member(node) || !group.has_members())
     }
 
     /// What a node has said about this one.

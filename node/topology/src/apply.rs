@@ -9,6 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::change::{Change, Outcome, Refusal};
+use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::{Migration, Order, Phase, Side, Step};
@@ -40,6 +41,7 @@ impl Topology {
             Change::AddNode(node) => self.add_node(node),
             Change::AddShard(node) => self.add_shard(node),
             Change::RemoveNode { node } => self.remove_node(node),
+            Change::SetSuccessor { node, successor } => self.set_successor(node, successor),
             Change::AssignSlots { shard, slots } => self.assign_slots(shard, &slots),
             Change::ReleaseSlots { shard, slots } => self.release_slots(shard, &slots),
             Change::SetVoters { voters } => self.set_voters(voters),
@@ -174,13 +176,26 @@ impl Topology {
             shard.members.retain(|member| *member != id);
             shard.leader = shard.leader.filter(|leader| *leader != id);
         }
-        self.nodes.remove(&id);
+        let node = self.nodes.remove(&id).expect("it has a shard");
+        self.record_departure(Departure { node, shard_position: place, successor: None });
         self.removed.insert(id);
         self.voters.retain(|voter| *voter != id);
         if self.voters.is_empty() {
             self.voters = revise_voters(self.nodes.values(), &[], |_| true);
         }
         Ok(Noticeable)
+    }
+
+    fn set_successor(&mut self, id: NodeId, successor: NodeId) -> Result<Effect, Refusal> {
+        let successor = Some(successor);
+        if let Some(known) = self.departures.iter_mut().find(|known| known.node.id == id) {
+            let before = core::mem::replace(&mut known.successor, successor);
+            return Ok(if before == successor { Nothing } else { Quiet });
+        }
+        let node = self.node(id).ok_or(Refusal::UnknownNode(id))?.clone();
+        let shard_position = self.place_of(node.shard)?;
+        self.record_departure(Departure { node, shard_position, successor });
+        Ok(Quiet)
     }
 
     fn assign_slots(&mut self, id: ShardId, ranges: &[SlotRange]) -> Result<Effect, Refusal> {

@@ -51,6 +51,13 @@ pub enum Change {
         /// Who.
         node: NodeId,
     },
+    /// Notes which node is to replace a member, or one that has been removed. Changes no membership.
+    SetSuccessor {
+        /// The node that leaves.
+        node: NodeId,
+        /// The node that takes its place.
+        successor: NodeId,
+    },
     /// Slots that nobody owns get an owner.
     AssignSlots {
         /// The owner.

@@ -10,6 +10,7 @@
 //! | 1 | |
 //! | 2 | migrations in attempts |
 //! | 3 | users |
+//! | 4 | departures |
 //!
 //! The oldest format is written that has what there is to say, so that a release takes part in a
 //! cluster with its predecessor for as long as nobody uses anything new.
@@ -31,6 +32,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::change::Change;
+use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{ClusterId, Epoch, NodeId};
 use crate::migration::Migration;
@@ -40,11 +42,13 @@ use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
 
 /// The newest format that this crate knows.
-pub const FORMAT_VERSION: u8 = 3;
+pub const FORMAT_VERSION: u8 = 4;
 /// The one that knows migrations.
 const MIGRATIONS: u8 = 2;
 /// The one that knows users.
 const USERS: u8 = 3;
+/// The one that knows departures.
+const DEPARTURES: u8 = 4;
 
 /// The longest change that is decoded, in bytes.
 pub const CHANGE_BYTES_MAX: usize = 4 << 20;
@@ -120,6 +124,7 @@ impl Change {
             | Self::AdvanceMigration { .. }
             | Self::SettleMigration { .. } => MIGRATIONS,
             Self::SetUsers(_) => USERS,
+            Self::SetSuccessor { .. } => DEPARTURES,
             _ => 1,
         }
     }
@@ -142,6 +147,8 @@ struct Record {
     nodes: Vec<Node>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    departures: Vec<Departure>,
     shards: Vec<Shard>,
     /// A range and the place of its owner in `shards`.
     slots: Vec<(SlotRange, usize)>,
@@ -163,6 +170,7 @@ impl Topology {
             epoch: self.epoch,
             nodes: self.nodes.values().cloned().collect(),
             removed: self.removed.clone(),
+            departures: self.departures.clone(),
             shards: self.shards.clone(),
             slots: self.slots.ranges(),
             voters: self.voters.clone(),
@@ -172,6 +180,7 @@ impl Topology {
             users: self.users().map(|users| Users::clone(users)),
         };
         let format = match (&record.users, has_migrations) {
+            _ if !record.departures.is_empty() => DEPARTURES,
             (Some(_), _) => USERS,
             (None, true) => MIGRATIONS,
             (None, false) => 1,
@@ -194,6 +203,7 @@ impl Topology {
             slots: slot_map(&record.slots, record.shards.len())?,
             nodes: record.nodes.into_iter().map(|node| (node.id, node)).collect(),
             removed: record.removed,
+            departures: record.departures,
             shards: record.shards,
             voters: record.voters,
             migrations: record.migrations,

@@ -57,6 +57,7 @@ extern crate alloc;
 mod apply;
 mod change;
 pub mod codec;
+mod departure;
 pub mod format;
 mod functions;
 mod id;
@@ -75,6 +76,7 @@ mod users;
 
 pub use change::{Change, Outcome, Refusal};
 pub use codec::DecodeError;
+pub use departure::{DEPARTURES_MAX, Departure};
 pub use format::View;
 pub use functions::Functions;
 pub use id::{BadId, ClusterId, Epoch, JobId, NodeId, ShardId, Term};

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::departure::Departure;
 use crate::functions::Functions;
 use crate::id::{ClusterId, Epoch, JobId, NodeId, ShardId, Term};
 use crate::migration::Migration;
@@ -70,6 +71,7 @@ pub struct Topology {
     pub(crate) epoch: Epoch,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     pub(crate) removed: BTreeSet<NodeId>,
+    pub(crate) departures: Vec<Departure>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) slots: SlotMap,
     pub(crate) voters: Vec<NodeId>,
@@ -93,6 +95,7 @@ impl Topology {
             epoch: Epoch(0),
             nodes: BTreeMap::new(),
             removed: BTreeSet::new(),
+            departures: Vec::new(),
             shards: Vec::new(),
             slots: SlotMap::empty(),
             voters: Vec::new(),

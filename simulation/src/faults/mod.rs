@@ -8,6 +8,7 @@ pub mod clocks;
 pub mod disks;
 pub mod leaders;
 pub mod links;
+pub mod losses;
 pub mod members;
 pub mod moves;
 pub mod power;

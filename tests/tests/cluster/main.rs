@@ -25,6 +25,7 @@ mod readers;
 mod recovery;
 mod redirects;
 mod repair;
+mod rerun;
 mod secret;
 mod settings;
 mod snapshot;

@@ -44,9 +44,12 @@ fn only_what_is_new_is_written_in_the_newest_format() {
     let set = vec![(Text(b"al".into()), Text(b"on >\xff".into()))];
     let users = Change::SetUsers(UserChange { version: 1, set, removed: vec![] });
     let bytes = users.encode();
-    assert_eq!((bytes[0], Change::decode(&bytes)), (FORMAT_VERSION, Ok(users.clone())));
+    assert_eq!((bytes[0], Change::decode(&bytes)), (3, Ok(users.clone())));
     topology.apply(users);
+    assert_eq!(topology.snapshot()[0], 3);
+    topology.apply(Change::RemoveNode { node: node(2) });
     assert_eq!(topology.snapshot()[0], FORMAT_VERSION);
+    assert_eq!(Topology::restore(&topology.snapshot()), Ok(topology));
 }
 
 #[test]

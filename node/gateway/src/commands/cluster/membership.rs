@@ -13,7 +13,7 @@ use quoris_cluster::{JoinState, NotForgotten, Place, PlanState};
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
 use quoris_resp::{Reply, Writer};
-use quoris_topology::{Address, NodeId, Plan, ShardId};
+use quoris_topology::{Address, Departure, NodeId, Plan, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::form::form;
@@ -103,6 +103,65 @@ fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     let id = id.map_err(|problem| refused(format!("Invalid cluster: {problem}")))?;
     cluster(cx)?.claim(id).map_err(refused)?;
     reply.ok();
+    Ok(Outcome::Done)
+}
+
+/// CLUSTER SUCCESSOR node-id successor-id
+pub(super) const SUCCESSOR: NodeCommand = NodeCommand::new(
+    admin("successor", "7.2.0", "Records which node is to replace a member.")
+        .differs("Not in Redis: `cluster-cli replace-node` sends it, so that it can be rerun.")
+        .sub_args(&[string("node-id"), string("successor-id")]),
+    successor,
+);
+
+fn successor(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = cluster(cx)?;
+    let id = |at: usize| {
+        let id = String::from_utf8_lossy(&args[at]).parse::<NodeId>();
+        id.map_err(|problem| refused(format!("Invalid node: {problem}")))
+    };
+    let (node, successor) = (id(2)?, id(3)?);
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
+    Ok(Outcome::Later(Box::pin(async move {
+        cluster.set_successor(node, successor).await.map_err(refused)?;
+        gateway.reply(&session, |reply| reply.simple("OK"));
+        Ok(())
+    })))
+}
+
+/// CLUSTER DEPARTURES
+pub(super) const DEPARTURES: NodeCommand = NodeCommand::new(
+    admin(
+        "departures",
+        "7.2.0",
+        "Lists the nodes that were recently removed or are being replaced.",
+    )
+    .differs("Not in Redis: `cluster-cli` resumes membership changes with it.")
+    .complexity("O(N) where N is the number of departures, at most 256"),
+    departures,
+);
+
+fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = cluster(cx)?;
+    let topology = cluster.topology();
+    reply.array(topology.departures().len());
+    for Departure { node, shard_position, successor } in topology.departures() {
+        let fields = [
+            ("id", node.id.to_string()),
+            ("endpoint", node.endpoint(cluster.options().preferred).to_owned()),
+            ("ip", node.host.clone()),
+            ("port", node.client_port(cx.session.is_encrypted.get()).to_string()),
+            ("shard", node.shard.to_string()),
+            ("shard-position", shard_position.to_string()),
+            ("successor", successor.map(|id| id.to_string()).unwrap_or_default()),
+            ("raft-member", u8::from(cluster.may_count_on(node.id.raft_id())).to_string()),
+        ];
+        reply.map(fields.len());
+        for (name, value) in fields {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+    }
     Ok(Outcome::Done)
 }
 

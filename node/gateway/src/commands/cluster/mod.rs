@@ -42,7 +42,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 49 = [
+subcommands!(SUBCOMMANDS: 51 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -75,6 +75,8 @@ subcommands!(SUBCOMMANDS: 49 = [
     membership::FORGET,
     membership::RESET,
     membership::CLAIM,
+    membership::SUCCESSOR,
+    membership::DEPARTURES,
     time::RESETTIME,
     refused::ADDSLOTS,
     refused::ADDSLOTSRANGE,
@@ -137,6 +139,8 @@ const HELP_LINES: &[&str] = &[
     "    Return 1 if this node takes <node-id> for failed, otherwise 0.",
     "COUNTKEYSINSLOT <slot>",
     "    Return the number of keys in <slot>.",
+    "DEPARTURES",
+    "    Return the nodes that were recently removed or are being replaced.",
     "DOWNGRADE <payload>",
     "    Convert a DUMP payload to the format of Redis 7.0. Sent by cluster-cli export.",
     "DRAIN",
@@ -200,6 +204,8 @@ const HELP_LINES: &[&str] = &[
     "SLOTS",
     "    Return ranges of slots with the nodes that serve them. Each is made of:",
     "    start, end, master and replicas IP addresses, ports and ids",
+    "SUCCESSOR <node-id> <successor-id>",
+    "    Record which node is to replace a member. Sent by cluster-cli replace-node.",
     "UNDRAIN",
     "    Let this node lead again.",
     "UNPACK <piece>",

@@ -1,0 +1,103 @@
+//! The cluster's record of removed and replaced nodes (`CLUSTER DEPARTURES`). With it, a command
+//! that is rerun still understands the names of the nodes that it has already removed.
+
+use quoris_resp::Reply;
+
+use crate::{
+    address::Address,
+    client::Client,
+    endpoint::Endpoint,
+    failure::Outcome,
+    naming::{is_id, is_node},
+    view::{Member, View},
+    wire::Read,
+};
+
+pub const COMMAND: [&str; 2] = ["CLUSTER", "DEPARTURES"];
+
+/// A node that is to leave or has left.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leaver {
+    pub id: String,
+    pub address: Address,
+    /// The ID of its shard.
+    pub shard: String,
+}
+
+impl Leaver {
+    pub fn of(member: &Member) -> Self {
+        Self { id: member.id.clone(), address: member.address.clone(), shard: member.shard.clone() }
+    }
+
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint::joining(self.address.clone(), self.id.clone())
+    }
+}
+
+/// One entry of the record.
+#[derive(Clone, Debug)]
+pub struct Departure {
+    pub node: Leaver,
+    /// The position that its shard had in the view, which determines the letter.
+    pub shard_position: usize,
+    /// The ID of the node that replaces it; empty if there is none.
+    pub successor: String,
+    /// Whether a Raft group of the answering node still has it as a member.
+    pub is_raft_member: bool,
+}
+
+impl Departure {
+    fn read(reply: &Reply) -> Option<Self> {
+        let text = |name: &str| reply.field(name)?.text();
+        let host =
+            text("endpoint").filter(|host| !host.is_empty() && host != "?").or(text("ip"))?;
+        let address = Address::new(&host, text("port")?.parse().ok()?);
+        Some(Self {
+            node: Leaver { id: text("id")?, address, shard: text("shard")? },
+            shard_position: text("shard-position")?.parse().ok()?,
+            successor: text("successor")?,
+            is_raft_member: text("raft-member")? != "0",
+        })
+    }
+}
+
+/// The whole record, oldest first.
+#[derive(Debug, Default)]
+pub struct Departures(pub Vec<Departure>);
+
+impl Departures {
+    /// Empty for a cluster of a release that keeps no record.
+    pub async fn fetch(client: &mut Client) -> Outcome<Self> {
+        Ok(client
+            .call_if_known(&COMMAND)
+            .await?
+            .map(|reply| Self::read(&reply))
+            .unwrap_or_default())
+    }
+
+    /// Parses a reply to [`COMMAND`].
+    pub fn read(reply: &Reply) -> Self {
+        Self(reply.items().iter().filter_map(Departure::read).collect())
+    }
+
+    /// The entry for the node with this ID.
+    pub fn of(&self, id: &str) -> Option<&Departure> {
+        self.0.iter().find(|departure| departure.node.id == id)
+    }
+
+    /// The nodes that are no longer in `view`, newest first.
+    pub fn removed<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Departure> {
+        self.0.iter().rev().filter(|departure| view.home_of(&departure.node.id).is_none())
+    }
+
+    /// The node that was removed last under this address or ID.
+    pub fn removed_node<'a>(&'a self, name: &str, view: &'a View) -> Option<&'a Departure> {
+        self.removed(view).find(|it| is_node(name, &it.node.address, &it.node.id))
+    }
+
+    /// The ID of the shard that is named by its ID or by a node that has been removed from it.
+    pub fn shard_named<'a>(&'a self, name: &str, view: &'a View) -> Option<&'a str> {
+        let by_id = || self.removed(view).find(|it| is_id(name, &it.node.shard));
+        self.removed_node(name, view).or_else(by_id).map(|departure| departure.node.shard.as_str())
+    }
+}

@@ -1,0 +1,134 @@
+//! `cluster-cli replace-node OLD NEW`.
+//!
+//! The pair is recorded in the topology first. A rerun then knows that NEW is a member because of
+//! this replacement, and which shard OLD belonged to after it has been removed.
+
+use quoris_topology::SHARD_MEMBERS_MAX;
+
+use super::{
+    Departures, Home, Leaver, Plan, done, forget, invite, leaver_named, open, require_free_for,
+    settle,
+};
+use crate::{
+    args::ReplaceNode,
+    client::Client,
+    failure::{Failure, Outcome},
+    naming::{is_node, letter},
+    recruit::{Recruit, newcomers},
+    view::View,
+};
+
+/// Runs the command. NEW joins first, so that the shard is never smaller than before; only a full
+/// shard makes room first.
+pub async fn replace_node(args: &ReplaceNode) -> Outcome {
+    let (pace, timeout) = (&args.pace, args.timeout);
+    let mut client = open(pace).await?;
+    let view = client.view().await?;
+    let departures = Departures::fetch(&mut client).await?;
+    let nodes = newcomers(std::slice::from_ref(&args.new), client.password(), &view).await?;
+    let new = &nodes[0];
+    let (old, home) = validate(&args.old, new, &view, &departures)?;
+    let shard = &view.shards[home];
+    let is_old_member = view.home_of(&old.id).is_some();
+    let is_new_member = view.home_of(&new.id()).is_some();
+    if !is_new_member {
+        require_source(&mut client, home, &view).await?;
+    }
+    let is_full = shard.members.len() >= SHARD_MEMBERS_MAX && !is_new_member;
+    if is_full && !is_old_member {
+        return Err(Failure::refused(format!("shard {} has no room for a node", letter(home))));
+    }
+    let mut plan = Plan::default();
+    plan.step(format!("{} joins shard {} and catches up", args.new, letter(home)));
+    plan.step(format!("{} leaves it for good", old.address));
+    if is_full {
+        plan.notes.push(format!("the shard has no room for more, so {} leaves first", old.address));
+    }
+    if !plan.agree(pace)? {
+        return Ok(());
+    }
+
+    client.call_if_known(&["CLUSTER", "SUCCESSOR", &old.id, &new.id()]).await?;
+    let leaving = std::slice::from_ref(&old);
+    if is_full {
+        forget(&mut client, leaving, timeout, pace).await?;
+    }
+    invite(&mut client, new, Home::Shard(&shard.id)).await?;
+    // If NEW has the address of OLD, that is gone for good, and there is no vote to keep meanwhile.
+    let keeps_old = is_old_member && !is_full && old.address != new.address;
+    if keeps_old && pace.detach {
+        let rest = "once it has, run the command again without --detach to take out the other";
+        done(pace, &format!("{} is joining; {rest}", args.new));
+        return Ok(());
+    }
+    if keeps_old {
+        settle(&mut client, &nodes, timeout, pace).await?;
+    }
+    forget(&mut client, leaving, timeout, pace).await?;
+    settle(&mut client, &nodes, timeout, pace).await?;
+    let how = if pace.detach { "is taking" } else { "has taken" };
+    done(pace, &format!("{} {how} the place of {}", args.new, old.address));
+    Ok(())
+}
+
+/// Returns the node that `name` stands for and the position of its shard, if `new` can replace it.
+fn validate(
+    name: &str,
+    new: &Recruit,
+    view: &View,
+    departures: &Departures,
+) -> Outcome<(Leaver, usize)> {
+    let new_id = new.id();
+    let resumed = departures.0.iter().rev().find(|departure| {
+        departure.successor == new_id && is_node(name, &departure.node.address, &departure.node.id)
+    });
+    let old = match resumed {
+        Some(departure) => departure.node.clone(),
+        None => leaver_named(name, view, departures)?,
+    };
+    let home =
+        view.shards.iter().position(|shard| shard.id == old.shard).ok_or_else(|| {
+            Failure::refused(format!("{name} and its shard have left the cluster"))
+        })?;
+    require_free_for(new, home, view)?;
+    if resumed.is_some() {
+        return Ok((old, home));
+    }
+    if view.home_of(&new_id).is_some() {
+        return Err(Failure::refused(format!(
+            "{} is already a member of shard {}; name an empty node, or use `cluster-cli remove-node`",
+            new.address,
+            letter(home)
+        )));
+    }
+    let successor = departures.of(&old.id).map(|departure| departure.successor.as_str());
+    let is_replaced = successor.is_some_and(|id| id.is_empty() || view.home_of(id).is_some());
+    if view.home_of(&old.id).is_none() && is_replaced {
+        return Err(Failure::refused(format!(
+            "{name} has already left the cluster; use `cluster-cli add-node`"
+        )));
+    }
+    Ok((old, home))
+}
+
+/// Refuses a shard that cannot admit a node, because most of its members are down.
+async fn require_source(client: &mut Client, home: usize, view: &View) -> Outcome {
+    let survey = client.survey().await?;
+    let members = &view.shards[home].members;
+    let reports: Vec<_> = members.iter().filter_map(|member| survey.report(&member.id)).collect();
+    // Members that have been down for long no longer vote, so the rest may still have a quorum.
+    let has_leader = reports.len() > 1
+        && reports
+            .iter()
+            .any(|it| it.general.get("quoris_role").is_some_and(|role| role == "leader"));
+    if reports.len() * 2 > members.len() || has_leader {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "only {} of the {} nodes of shard {} answer, so it has no quorum to admit a node; see \
+         `cluster-cli doctor`",
+        reports.len(),
+        members.len(),
+        letter(home)
+    )))
+}

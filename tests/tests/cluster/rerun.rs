@@ -1,0 +1,162 @@
+//! Membership commands validate before they change anything, and can be interrupted and rerun.
+
+use std::collections::BTreeSet;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::tool::cli;
+use quoris_tests::wire::{Wire, say, text};
+use quoris_tests::{binaries, wait};
+
+use super::wiped::wipe;
+
+const ARGUMENTS: &[&str] = &["--cluster-node-timeout", "1000", "--cluster-require-join", "yes"];
+
+fn name(node: &Node) -> String {
+    node.address().to_string()
+}
+
+fn id(node: &Node) -> String {
+    wait::until("the node answers", || {
+        Some(text(&Wire::connect(node.address()).ok()?.call(&["CLUSTER", "MYID"]).ok()?))
+    })
+}
+
+/// Waits until `observer` lists exactly these nodes as members.
+fn assert_members(observer: &Node, expected: &[&Node]) {
+    let expected: BTreeSet<String> = expected.iter().map(|node| id(node)).collect();
+    wait::until("the cluster has the expected members", || {
+        let listed = say(observer.address(), "CLUSTER NODES");
+        let ids: BTreeSet<String> = listed.lines().map(|line| line[..40].to_owned()).collect();
+        (ids == expected).then_some(())
+    });
+}
+
+#[test]
+fn a_member_cannot_be_added_or_replace_another() {
+    let cluster = Cluster::start(2, 3, ARGUMENTS);
+    let [own, other] = ["a", "b"].map(|key| cluster.members_of(key));
+    let [old, peer, stranger] = [own[0], own[1], other[0]].map(|at| name(&cluster.nodes[at]));
+    for command in [
+        &["replace-node", &old, &stranger][..],
+        &["replace-node", &old, &peer],
+        &["replace-node", &old, &old],
+        &["add-node", "--shard", &old, &stranger],
+        &["add-shard", &stranger],
+        &["remove-node", &old, &peer, &name(&cluster.nodes[own[2]])],
+    ] {
+        let ended = cli(&[command, &["--yes", "--node", &peer]].concat());
+        assert_eq!(ended.code, Some(4), "{ended:#?}");
+    }
+    assert_members(&cluster.nodes[0], &cluster.nodes.iter().collect::<Vec<_>>());
+}
+
+#[test]
+fn replacing_a_node_by_itself_can_be_resumed() {
+    let mut cluster = Cluster::start(1, 3, ARGUMENTS);
+    wipe(&mut cluster.nodes[2]);
+    cluster.nodes[2].restart();
+    let (seed, node) = (name(&cluster.nodes[0]), name(&cluster.nodes[2]));
+    let command = ["replace-node", "--yes", "--node", &seed, &node, &node];
+    cli(&[&command[..], &["--detach"]].concat()).success();
+    cli(&command).success();
+    assert_members(&cluster.nodes[0], &cluster.nodes.iter().collect::<Vec<_>>());
+}
+
+#[test]
+fn a_leaving_node_that_does_not_answer_is_not_taken_for_dead() {
+    let mut cluster = Cluster::start(1, 3, ARGUMENTS);
+    let leader = cluster.leader_of("key");
+    let (seed, other) = (name(&cluster.nodes[leader]), name(&cluster.nodes[(leader + 1) % 3]));
+    cli(&["remove-node", "--yes", "--node", &seed, &other]).success();
+    // A node that is really dead does not keep the command waiting either.
+    cluster.nodes[(leader + 1) % 3].kill();
+    cli(&["remove-node", "--yes", "--node", &seed, &other]).success();
+
+    // In a shard of two, the leaving node is needed until the very end.
+    let leaving = &cluster.nodes[(leader + 2) % 3];
+    let (leaving_id, pid) = (id(leaving), leaving.pid().expect("it runs").to_string());
+    let forget = format!("CLUSTER FORGET {leaving_id}");
+    assert_eq!(say(cluster.nodes[leader].address(), &forget), "OK");
+    assert!(Command::new("kill").args(["-STOP", &pid]).status().expect("it runs").success());
+    let ended = cli(&["remove-node", "--yes", "--timeout", "1", "--node", &seed, &leaving_id]);
+    if ended.code == Some(0) {
+        assert_eq!(say(cluster.nodes[leader].address(), "SET key value"), "OK", "{ended:#?}");
+    } else {
+        assert!(ended.stderr.contains("has to keep running"), "{ended:#?}");
+    }
+}
+
+/// Kills a command at random moments.
+struct Interrupter(u64);
+
+impl Interrupter {
+    fn below(&mut self, bound: u64) -> u64 {
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) % bound
+    }
+
+    /// Interrupts the command a few times, and then runs it to completion, twice.
+    fn run(&mut self, words: &[&str]) {
+        let words = [words, &["--yes"]].concat();
+        for _ in 0..3 {
+            // Most changes are made in the first moments, so short delays are favoured.
+            let scale = 16 << self.below(7);
+            let delay = Duration::from_millis(self.below(scale));
+            println!("{words:?} is killed after {delay:?}");
+            let mut command = Command::new(binaries::cli());
+            command.args(&words).stdout(Stdio::null()).stderr(Stdio::null());
+            let mut child = command.spawn().expect("cluster-cli was built");
+            std::thread::sleep(delay);
+            child.kill().expect("it is our child");
+            child.wait().expect("it is our child");
+        }
+        cli(&words).success();
+        cli(&words).success();
+    }
+}
+
+/// `SEEDS` sets the number of runs, and `FROM` the first seed.
+#[test]
+fn every_membership_command_can_be_interrupted_and_rerun() {
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let first = number("FROM").unwrap_or(1);
+    for seed in first..first + number("SEEDS").unwrap_or(1) {
+        println!("seed {seed}");
+        let mut interrupter = Interrupter(seed);
+        let mut nodes: Vec<Node> = (0..7).map(|_| Node::start(ARGUMENTS)).collect();
+        let names: Vec<String> = nodes.iter().map(name).collect();
+        let [a, b, c, d, e, f, g] = [0, 1, 2, 3, 4, 5, 6].map(|at| names[at].as_str());
+        let check = |nodes: &[Node], members: &[usize]| {
+            let expected: Vec<&Node> = members.iter().map(|at| &nodes[*at]).collect();
+            assert_members(expected[0], &expected);
+        };
+        interrupter.run(&["create", a, b, c]);
+        check(&nodes, &[0, 1, 2]);
+        wait::until("a key is written", || {
+            nodes[..3].iter().any(|node| say(node.address(), "SET key value") == "OK").then_some(())
+        });
+        interrupter.run(&["add-node", "--node", a, d, e]);
+        check(&nodes, &[0, 1, 2, 3, 4]);
+        // The shard is full, and the command enters through the node that it removes.
+        interrupter.run(&["replace-node", "--node", a, a, f]);
+        check(&nodes, &[1, 2, 3, 4, 5]);
+        interrupter.run(&["remove-node", "--node", b, d, e]);
+        check(&nodes, &[1, 2, 5]);
+        for removed in [0, 3, 4] {
+            nodes[removed].kill();
+        }
+        wipe(&mut nodes[2]);
+        nodes[2].restart();
+        interrupter.run(&["replace-node", "--node", b, c, c]);
+        check(&nodes, &[1, 2, 5]);
+        interrupter.run(&["add-shard", "--node", b, g]);
+        check(&nodes, &[1, 2, 5, 6]);
+        interrupter.run(&["remove-shard", "--node", g, b]);
+        check(&nodes, &[6]);
+        assert_eq!(say(nodes[6].address(), "GET key"), "value");
+    }
+}
