@@ -80,13 +80,13 @@ impl Cluster {
     }
 
     /// Records that `cluster` expects a member at this node's address. Has no effect on a node that
-    /// has joined a cluster. The caller must have authenticated the sender.
+    /// has joined a cluster or has `cluster-enabled no`. The caller must have authenticated the sender.
     ///
     /// # Errors
     /// If the claim cannot be stored. The node stops serving nevertheless.
     pub fn claim(&self, cluster: ClusterId) -> Result<(), MetaError> {
         let is_free = matches!(self.join_state(), JoinState::Standalone | JoinState::Waiting);
-        if !is_free || self.accepted.borrow().is_some() {
+        if !is_free || !self.options().is_enabled || self.accepted.borrow().is_some() {
             return Ok(());
         }
         tracing::error!(

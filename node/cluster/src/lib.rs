@@ -347,6 +347,12 @@ impl Cluster {
         self.topology.borrow().nodes().len() == 1
     }
 
+    /// Whether this node has lost state in one of its two groups and has not caught up yet.
+    pub fn is_recovering(&self) -> bool {
+        let groups = self.groups.borrow();
+        groups.as_ref().is_some_and(|it| it.shard.is_recovering() || it.topology.is_recovering())
+    }
+
     /// What all nodes agree on, as far as this one knows.
     pub fn topology(&self) -> Rc<Topology> {
         Rc::clone(&self.topology.borrow())

@@ -22,8 +22,6 @@ use crate::migrate::Target;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Time until the next attempt after a server has answered.
 const ANSWERED_INTERVAL: Duration = Duration::from_secs(2);
-/// For each step of an attempt.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Gateway {
     /// Fails with `CLUSTERDOWN` if this node has yet to join its cluster, or was removed from it.
@@ -50,7 +48,8 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
 /// Claims the server at the address of `member`. Fails if none answers.
 async fn probe(gateway: &Gateway, member: &Node) -> Result {
     let address = host_and_port(&member.host, member.port);
-    let mut server = Target::connect(&gateway.dial, address, PROBE_TIMEOUT, &[]).await?;
+    let timeout = gateway.cluster().timing().rpc_timeout();
+    let mut server = Target::connect(&gateway.dial, address, timeout, &[]).await?;
     let mut id = server.ask(&[b"CLUSTER", b"MYID"]).await?;
     if id.as_error().is_some_and(|error| error.starts_with("NOAUTH"))
         && let Some(password) = password_for(gateway, member)

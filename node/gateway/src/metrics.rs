@@ -73,7 +73,7 @@ impl Gateway {
     pub fn hindrance(&self) -> Option<&'static str> {
         if self.shard.loading.is_reading() {
             Some("it is reading its data")
-        } else if self.shard.is_recovering() {
+        } else if self.cluster().is_recovering() {
             Some("it has lost state and is catching up")
         } else if self.blocks_readiness_until_joined() {
             Some("it has not joined its cluster")

@@ -28,7 +28,7 @@ use quoris_shard::{
     Loading, NotTakenIn, PendingSettings, Reclaim, RedisFiles, Shard, ShardArrivals, ShardMachine,
     bytes_on_disk, empty_engine, take_in,
 };
-use quoris_storage::{Disk, LogOptions, read_file};
+use quoris_storage::{Disk, LogOptions, LostWrites, read_file};
 use quoris_world::journal::Event;
 use quoris_world::{Exit, Stop, World};
 use tokio::task::JoinSet;
@@ -142,6 +142,7 @@ impl Node {
         gateway.go_on(&mut tasks);
         gateway.accept(opened);
         gateway.journal.open();
+        warn_of_lost_writes(world);
         gateway.journal.note(Event::Started { version: env!("CARGO_PKG_VERSION").to_owned() });
         Ok(Node { gateway, addresses, tasks, bus })
     }
@@ -183,6 +184,18 @@ impl Node {
         self.bus.close(timing.shutdown_timeout()).await;
         self.gateway.journal.note(Event::Stopped { reason: exit.as_str().to_owned() });
         exit
+    }
+}
+
+/// Repeats the report at every start, until an operator has dealt with the copy and removed it.
+fn warn_of_lost_writes<T: Transport>(world: &World<T>) {
+    let lost_writes = LostWrites::new(Arc::clone(&world.disk), world.data.path());
+    for path in lost_writes.list(LostWrites::ACKNOWLEDGED).unwrap_or_default() {
+        tracing::warn!(
+            path = %path.display(),
+            "this node keeps acknowledged writes that its shard does not have; list them with \
+             `cluster-cli log print`"
+        );
     }
 }
 

@@ -12,7 +12,7 @@ use quoris_tests::{binaries, wait};
 
 use super::wiped::wipe;
 
-const ARGUMENTS: &[&str] = &["--cluster-node-timeout", "1000", "--cluster-require-join", "yes"];
+const ARGUMENTS: &[&str] = &["--cluster-node-timeout", "1000"];
 
 fn name(node: &Node) -> String {
     node.address().to_string()

@@ -27,6 +27,8 @@ const NO_MAJORITY: CommandError = CommandError::fixed(
 );
 const DRAINED: CommandError =
     CommandError::fixed("ERR This node is drained: CLUSTER UNDRAIN lets it lead again");
+const RECOVERING: CommandError =
+    CommandError::fixed("ERR This node has lost state and cannot lead until it has caught up");
 const NOT_A_REPLICA: CommandError =
     CommandError::fixed("ERR You should send CLUSTER FAILOVER to a replica");
 const MASTER_UNKNOWN: CommandError =
@@ -52,6 +54,9 @@ fn failover(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
     }
     if cluster.is_drained() {
         return Err(DRAINED);
+    }
+    if cx.gateway.shard.is_recovering() {
+        return Err(RECOVERING);
     }
     let leader = cluster.leader();
     if leader.is_none() && !is_forced {
