@@ -13,7 +13,7 @@ use std::{
 };
 
 use quoris_storage::{
-    DataDir, Disk, Log, LogError, LogOptions, RealDisk, SnapshotMeta, Snapshots, Watermark,
+    DataDir, Disk, GroupWatermark, Log, LogError, LogOptions, RealDisk, SnapshotMeta, Snapshots,
 };
 use serde_json::json;
 
@@ -85,7 +85,7 @@ pub async fn run(args: &Repair) -> Outcome {
 /// Marks both groups so that the next start skips recovery.
 fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> Outcome {
     for path in data.watermarks() {
-        let marked = Watermark::open(disk, &path).and_then(|watermark| {
+        let marked = GroupWatermark::open(disk, &path).and_then(|watermark| {
             watermark.update(|marks| marks.accepts_loss = true);
             watermark.sync(|_| Ok(()))
         });

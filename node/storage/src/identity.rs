@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskLock, read_file, replace_file};
-use crate::watermark::Watermark;
+use crate::watermark::GroupWatermark;
 
 const ID_FILE: &str = "node.id";
 const LOCK_FILE: &str = "lock";
 
 /// Things that only a node that has an identity makes, the metadata first.
 const CONTENT: [&str; 6] =
-    ["meta", "aof", "snapshots", "formation", Watermark::SHARD, Watermark::TOPOLOGY];
+    ["meta", "aof", "snapshots", "formation", GroupWatermark::SHARD, GroupWatermark::TOPOLOGY];
 
 /// Why a data directory was refused.
 #[derive(Debug, thiserror::Error)]
@@ -144,7 +144,7 @@ impl DataDir {
 
     /// The watermark files of the shard group and the topology group.
     pub fn watermarks(&self) -> [PathBuf; 2] {
-        [Watermark::SHARD, Watermark::TOPOLOGY].map(|name| self.path.join(name))
+        [GroupWatermark::SHARD, GroupWatermark::TOPOLOGY].map(|name| self.path.join(name))
     }
 
     /// Whether the identity was created by this opening.

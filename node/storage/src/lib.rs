@@ -62,4 +62,4 @@ pub use snapshots::{
     PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
 pub use sync::{SyncTicket, Syncer, Unsynced};
-pub use watermark::{Marks, Position, SavedVote, Watermark};
+pub use watermark::{GroupWatermark, Marks, Position, SavedVote};

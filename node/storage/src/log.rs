@@ -75,8 +75,8 @@ mod recover;
 mod segment;
 mod stretch;
 mod tail;
-mod watermark;
 mod terms;
+mod watermark;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -101,7 +101,7 @@ use self::segment::{Segment, Spare};
 use crate::disk::Disk;
 use crate::frame::Place;
 use crate::sync::{SyncState, SyncTicket};
-use crate::watermark::{Generation, Position, Watermark};
+use crate::watermark::{Generation, GroupWatermark, Position};
 
 /// The write buffer shrinks back to this after a larger append.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
@@ -222,7 +222,7 @@ impl Log {
     ///
     /// # Errors
     /// [`LogError::Io`].
-    pub fn attach(&mut self, watermark: Watermark) -> Result<(), LogError> {
+    pub fn attach(&mut self, watermark: GroupWatermark) -> Result<(), LogError> {
         self.generation = watermark.generation();
         if watermark.marks().durable.is_none() {
             self.sync_now()?;

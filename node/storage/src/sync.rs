@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::log::{Late, SegmentFile};
-use crate::watermark::{Generation, Position, Watermark};
+use crate::watermark::{Generation, GroupWatermark, Position};
 
 /// What a log and its tickets know together.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub(crate) struct SyncState {
     /// Held by whoever writes or syncs them.
     paying: Mutex<()>,
     /// Raised after every sync, if the log has one.
-    pub watermark: OnceLock<Watermark>,
+    pub watermark: OnceLock<GroupWatermark>,
 }
 
 impl SyncState {

@@ -76,7 +76,7 @@ pub(crate) struct Generation(u64);
 
 /// An open watermark file. Cheap to clone, and usable from any thread.
 #[derive(Clone, Debug)]
-pub struct Watermark(Arc<Inner>);
+pub struct GroupWatermark(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -99,7 +99,7 @@ struct Synced {
     sequence: u64,
 }
 
-impl Watermark {
+impl GroupWatermark {
     /// The file name, in the data directory, for the shard group.
     pub const SHARD: &str = "shard.watermark";
     /// The file name for the topology group.
@@ -140,7 +140,7 @@ impl Watermark {
     }
 
     /// Changes the marks without waiting for the disk. A failed write is ignored: the file then lags,
-    /// which is safe, and the next [`Watermark::sync`] writes everything again.
+    /// which is safe, and the next [`GroupWatermark::sync`] writes everything again.
     pub fn update(&self, change: impl FnOnce(&mut Marks)) {
         self.update_locked(&mut self.state(), change);
     }
@@ -184,7 +184,7 @@ impl Watermark {
         then(marks.sequence)
     }
 
-    /// Whether [`Watermark::sync`] is known to have nothing to do. Never waits for the disk.
+    /// Whether [`GroupWatermark::sync`] is known to have nothing to do. Never waits for the disk.
     pub fn is_synced(&self) -> bool {
         self.0.synced.try_lock().is_ok_and(|synced| synced.sequence == self.marks().sequence)
     }
@@ -199,7 +199,7 @@ impl Watermark {
         self.state().generation
     }
 
-    /// [`Watermark::raise`], unless the log has been truncated since `generation`.
+    /// [`GroupWatermark::raise`], unless the log has been truncated since `generation`.
     pub(crate) fn raise_in(&self, generation: Generation, durable: Position) {
         let mut state = self.state();
         if state.generation == generation {
@@ -286,14 +286,14 @@ mod tests {
         for seed in 0..100 {
             let disk = MemoryDisk::new();
             disk.create_dir_all(parent(path)).unwrap();
-            let watermark = Watermark::open(&disk, path).unwrap();
+            let watermark = GroupWatermark::open(&disk, path).unwrap();
             watermark.raise(at(9));
             let before_truncation = watermark.generation();
             watermark.lower(Some(at(4))).unwrap();
             watermark.raise_in(before_truncation, at(10));
             watermark.raise(at(5));
             disk.crash(seed);
-            let durable = Watermark::open(&disk, path).unwrap().marks().durable;
+            let durable = GroupWatermark::open(&disk, path).unwrap().marks().durable;
             assert!([Some(at(4)), Some(at(5))].contains(&durable), "seed {seed}: {durable:?}");
         }
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
-use quoris_storage::{Disk, Log, LogOptions, LostWrites, Snapshots, Watermark};
+use quoris_storage::{Disk, GroupWatermark, Log, LogOptions, LostWrites, Snapshots};
 use tokio::sync::{mpsc, watch};
 
 use super::beats::Beats;
@@ -66,8 +66,8 @@ pub struct GroupOptions {
 impl GroupOptions {
     pub(super) fn watermark_path(&self) -> PathBuf {
         self.data_dir.join(match self.log {
-            LogKind::Segments { .. } => Watermark::SHARD,
-            LogKind::Meta => Watermark::TOPOLOGY,
+            LogKind::Segments { .. } => GroupWatermark::SHARD,
+            LogKind::Meta => GroupWatermark::TOPOLOGY,
         })
     }
 }
@@ -316,7 +316,7 @@ async fn open(options: &GroupOptions, world: &World) -> Result<Parts, GroupError
     let audience = Audience::default();
     let group = &options.group;
     let records = Records { meta: world.meta.clone(), offload: world.offload };
-    let watermark = Watermark::open(&*world.disk, &options.watermark_path());
+    let watermark = GroupWatermark::open(&*world.disk, &options.watermark_path());
     let watermark = watermark.map_err(storage("open the watermark"))?;
     let ballot = Ballot::new(records.clone(), group, lease.clone(), fault.clone(), watermark);
     let (store, images) = match &options.log {

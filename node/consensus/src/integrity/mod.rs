@@ -4,7 +4,7 @@
 //! that has forgotten entries could help to elect a leader that lacks committed writes. So it enters
 //! *recovery*: it follows a leader and acknowledges entries, but neither votes nor campaigns until
 //! it has applied an entry that the leader committed in its own term, and everything it is known to
-//! have had before. The flag is stored in the [`Watermark`], so it survives restarts.
+//! have had before. The flag is stored in the [`GroupWatermark`], so it survives restarts.
 //!
 //! A loss is detected in two ways:
 //!
@@ -25,7 +25,7 @@ use std::time::Duration;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quoris_proto::raft as wire;
-use quoris_storage::{LostWrites, Meta, Position, Watermark};
+use quoris_storage::{GroupWatermark, LostWrites, Meta, Position};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -69,7 +69,7 @@ pub(crate) struct Integrity {
     pub(crate) store: Store,
     pub(crate) images: ImageStore,
     pub(crate) meta: Arc<dyn Meta>,
-    pub(crate) watermark: Watermark,
+    pub(crate) watermark: GroupWatermark,
     pub(crate) lost_writes: LostWrites,
     pub(crate) quarantine: Quarantine,
     pub(crate) fault: Fault,
@@ -316,7 +316,7 @@ fn sequence_key(group: &GroupId) -> Vec<u8> {
     format!("raft/{group}/watermark").into_bytes()
 }
 
-fn sync_watermark(watermark: &Watermark, meta: &dyn Meta, group: &GroupId) -> io::Result<()> {
+fn sync_watermark(watermark: &GroupWatermark, meta: &dyn Meta, group: &GroupId) -> io::Result<()> {
     watermark.sync(|sequence| Ok(meta.put(&sequence_key(group), &sequence.to_le_bytes())?))
 }
 

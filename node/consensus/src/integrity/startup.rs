@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quoris_storage::{Marks, Meta, Position, Watermark};
+use quoris_storage::{GroupWatermark, Marks, Meta, Position};
 
 use super::{log_loss, position, sequence_key, sync_watermark};
 use crate::group::{GroupError, GroupOptions, Store};
@@ -153,7 +153,7 @@ fn read(
     })
 }
 
-fn attach(store: &Store, watermark: &Watermark) -> io::Result<()> {
+fn attach(store: &Store, watermark: &GroupWatermark) -> io::Result<()> {
     match store {
         Store::Segments(store) => store.with(|log| log.attach(watermark.clone()))?,
         Store::Meta(store) => store.last().into_iter().for_each(|id| watermark.raise(position(id))),

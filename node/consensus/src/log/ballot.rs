@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quoris_proto::raft as wire;
-use quoris_storage::{SavedVote, Watermark};
+use quoris_storage::{GroupWatermark, SavedVote};
 
 use super::Records;
 use crate::codec;
@@ -21,7 +21,7 @@ pub(crate) struct Ballot {
     promise_key: Vec<u8>,
     lease: Lease,
     fault: Fault,
-    watermark: Watermark,
+    watermark: GroupWatermark,
 }
 
 impl Ballot {
@@ -30,13 +30,13 @@ impl Ballot {
         group: &GroupId,
         lease: Lease,
         fault: Fault,
-        watermark: Watermark,
+        watermark: GroupWatermark,
     ) -> Self {
         let key = |name: &str| format!("raft/{group}/{name}").into_bytes();
         Self { records, key: key("vote"), promise_key: key("promise"), lease, fault, watermark }
     }
 
-    pub(crate) fn watermark(&self) -> &Watermark {
+    pub(crate) fn watermark(&self) -> &GroupWatermark {
         &self.watermark
     }
 

@@ -10,7 +10,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, RaftLogReader};
-use quoris_storage::{DiskMeta, Log, LogOptions, MemoryDisk, Snapshots, Syncer, Watermark};
+use quoris_storage::{DiskMeta, GroupWatermark, Log, LogOptions, MemoryDisk, Snapshots, Syncer};
 use tokio::sync::mpsc;
 
 use super::{Ballot, MetaStore, Records, SegmentStore, clamp};
@@ -69,7 +69,7 @@ impl Parts {
         let lease = Lease::new(ME);
         let fault = Fault::new(lease.clone());
         let records = Records { meta: meta.clone(), offload: Offload::Inline };
-        let watermark = Watermark::open(&*disk, Path::new("meta/watermark")).unwrap();
+        let watermark = GroupWatermark::open(&*disk, Path::new("meta/watermark")).unwrap();
         let ballot = Ballot::new(records, &group, lease, fault.clone(), watermark);
         Self { disk, meta, group, ballot, fault }
     }
