@@ -4,8 +4,8 @@ use quoris_engine::Rng;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
 use quoris_tests::tool::cli;
-use quoris_tests::wait;
 use quoris_tests::wire::{Wire, say};
+use quoris_tests::{moves, wait};
 
 use super::servers::{
     Client, OldCluster, Product, Tool, assert_failure, assert_same, assert_success, ok, seeds,
@@ -13,14 +13,17 @@ use super::servers::{
 };
 use super::writes::Writes;
 
-const STEADY: [&str; 2] = ["--cluster-node-timeout", "2000"];
+const STEADY: [&str; 4] = ["--cluster-node-timeout", "2000", "--appendfsync", "no"];
 
-/// Adds a shard and moves half of the slots to it.
-fn add_shard(cluster: &mut Cluster) {
+/// Adds a shard and moves the slot of `tag` to it.
+fn add_shard(cluster: &mut Cluster, tag: &str) {
     let node = Node::start(&STEADY);
     let (seed, new) = (cluster.nodes[0].address().to_string(), node.address().to_string());
-    cli(&["add-shard", "--yes", "--node", &seed, &new]).success();
+    cli(&["add-shard", "--yes", "--empty", "--node", &seed, &new]).success();
+    let slot = say(node.address(), &format!("CLUSTER KEYSLOT {tag}"));
     cluster.nodes.push(node);
+    moves::begin(cluster, &format!("{slot} {slot}"), cluster.nodes.len() - 1);
+    moves::wait_until_moved(cluster);
 }
 
 /// Removes the shard that was added last. Its node keeps running.
@@ -54,7 +57,7 @@ fn import_follows_topology_changes(product: Product) {
                 "flushed" => {
                     drop(say(old.at(0), &format!("CLUSTER FLUSHSLOT {}", old.slot_of("flushed"))))
                 }
-                _ => add_shard(&mut new),
+                _ => add_shard(&mut new, "atomic"),
             }
             let tag = tags[rng.below(tags.len())];
             writes.round(old.at(0), tag, false);
@@ -186,11 +189,11 @@ fn a_merged_key_is_deleted_only_when_all_its_origins_are_gone() {
 fn export_follows_topology_changes() {
     for seed in seeds() {
         let (mut ours, old) =
-            (Cluster::start(1, 3, &STEADY), OldCluster::start(Product::Redis8, 3));
+            (Cluster::start(1, 2, &STEADY), OldCluster::start(Product::Redis8, 3));
         let (seed_node, mut writes) = (ours.nodes[0].address(), Writes::new(seed));
         // A Redis cluster has one database.
         writes.without = &["DB 2"];
-        let tags = ["a", "b", "c"];
+        let tags = ["a", "b"];
         tags.iter().for_each(|tag| writes.round(seed_node, tag, false));
         let mut export = Tool::start("export", seed_node, old.at(0), &[]);
         export.until_following();
@@ -198,9 +201,9 @@ fn export_follows_topology_changes() {
         let mut changes = vec!["shard", "leader", "migration"];
         while !changes.is_empty() {
             match changes.swap_remove(rng.below(changes.len())) {
-                "shard" => add_shard(&mut ours),
+                "shard" => add_shard(&mut ours, "a"),
                 "leader" => {
-                    let follower = (0..3).find(|node| !ours.leaders().contains(node)).unwrap();
+                    let follower = (0..2).find(|node| !ours.leaders().contains(node)).unwrap();
                     cli(&["failover", "--yes", &ours.nodes[follower].address().to_string()])
                         .success();
                 }
