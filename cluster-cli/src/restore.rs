@@ -226,11 +226,11 @@ pub fn check(survey: &Survey, may_replace: bool, yes: bool) -> Outcome {
 pub async fn load(
     file: (&Path, u64, &str),
     unpacker: Connection,
-    wanted: &Selection,
+    (wanted, slots): (&Selection, &[SlotRange]),
     target: &mut Writer,
     progress: &mut Progress,
 ) -> Outcome<u64> {
-    let filter = Filter::new(wanted, &[(0, SLOT_COUNT as u16 - 1)], true);
+    let filter = Filter::new(wanted, slots, true);
     load_filtered(file, unpacker, &filter, target, progress).await
 }
 

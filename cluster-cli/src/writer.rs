@@ -90,6 +90,15 @@ impl Request {
         Request { db, slot: 0, bytes, large_restore: Vec::new(), tolerated: None }
     }
 
+    /// The command, its first argument and its database, for an error message.
+    fn describe(&self) -> String {
+        let request = Reply::parse(&self.bytes).ok().flatten().map(|(request, _)| request);
+        let words = request.as_ref().and_then(Reply::as_slice).unwrap_or_default();
+        let words = words.iter().take(2).filter_map(Reply::as_bytes);
+        let words: Vec<String> = words.map(|word| word.escape_ascii().to_string()).collect();
+        format!("{:.200} (database {})", words.join(" "), self.db)
+    }
+
     /// The same request, for a key that may have expired.
     pub fn unless_expired(self) -> Request {
         Request { tolerated: Some("ERR no such key"), ..self }
@@ -361,7 +370,8 @@ async fn send(
         let tolerated = request.as_ref().and_then(|(_, request)| request.tolerated);
         let text = text.filter(|text| Some(*text) != tolerated);
         if let Some(text) = text.filter(|text| is_turn || !is_transient(text)) {
-            return Err(Failure::unfinished(format!("{} refused a key: {text}", sent.address)));
+            let what = request.map_or_else(|| "SELECT".to_owned(), |(_, it)| it.describe());
+            return Err(Failure::unfinished(format!("{} refused {what}: {text}", sent.address)));
         }
         let Some((place, request)) = request else { continue };
         if let Some(text) = text {

@@ -396,7 +396,10 @@ impl<'a> Copier<'a> {
             let unpacker = Connection::open_as(&master.endpoint, &self.target.login).await?;
             let (writer, progress) = (&mut self.writer, &mut self.progress);
             let file = (&**path, len, name.as_str());
-            self.keys += restore::load(file, unpacker, self.selection, writer, progress).await?;
+            // An aborted migration can leave outdated keys on a master that does not own their slot.
+            let slots = to_ranges(source.slots.borrow().iter().copied());
+            let wanted = (self.selection, &slots[..]);
+            self.keys += restore::load(file, unpacker, wanted, writer, progress).await?;
             source.snapshot.replace(Snapshot::Unused);
             return Ok(true);
         }

@@ -141,6 +141,23 @@ fn import_does_not_succeed_while_a_slot_is_open() {
 }
 
 #[test]
+fn keys_that_an_aborted_migration_has_left_behind_are_not_imported() {
+    let (old, new) = (OldCluster::start(Product::Redis7, 2), Cluster::start(1, 1, &STEADY));
+    let (slot, owned) = (old.slot_of("k"), old.slot_of("other"));
+    old.begin_migration(&owned, 0, 1);
+    old.end_migration(&owned, 0, 1);
+    ok(old.at(0), "SET k outdated");
+    old.begin_migration(&slot, 0, 1);
+    for node in old.addresses() {
+        ok(node, &format!("CLUSTER SETSLOT {slot} STABLE"));
+    }
+    let mut import = Tool::start("import", old.at(0), new.nodes[0].address(), &[]);
+    import.until_following();
+    assert_success(import.interrupt());
+    assert_eq!(say(new.nodes[0].address(), "EXISTS k"), "0");
+}
+
+#[test]
 fn import_fails_if_data_cannot_arrive() {
     let new = Cluster::start(1, 1, &STEADY);
     let (old, new) = (Product::Redis8.start(&[]), new.nodes[0].address());
@@ -149,7 +166,7 @@ fn import_fails_if_data_cannot_arrive() {
         let mut import = Tool::start("import", old, new, &[]);
         import.until_following();
         ok(old, command);
-        assert_failure(import.finish(), "incomplete");
+        assert_failure(import.finish(), "RESTORE k (database 0)");
         assert_failure(Tool::start("import", old, new, &["--cut-over"]).finish(), "not supported");
         ok(old, "DEL k");
     }
@@ -234,7 +251,7 @@ fn every_write_is_exported_to_older_formats() {
     let targets: [(_, &[&str]); 3] =
         [(Product::Valkey9, &["XNACK"]), (Product::Redis7, field_ttls), (Product::Redis8, &[])];
     for (seed, (product, without)) in seeds().flat_map(|seed| targets.map(|it| (seed, it))) {
-        let (node, old) = (Node::start(&[]), product.start(&[]));
+        let (node, old) = (Node::start(&STEADY), product.start(&[]));
         let (node, old, mut writes) = (node.address(), old.address(), Writes::new(seed));
         writes.without = without;
         writes.round(node, "before", false);

@@ -12,7 +12,7 @@ use super::servers::{OldCluster, Product, assert_same, ok, seeds, until_info};
 use super::writes::{Writes, assert_coverage};
 
 fn follow(master: SocketAddr) -> Node {
-    let node = Node::start(&[]);
+    let node = Node::start(&["--appendfsync", "no"]);
     ok(node.address(), "DBSIZE");
     ok(node.address(), &format!("REPLICAOF 127.0.0.1 {}", master.port()));
     node
