@@ -282,6 +282,7 @@ impl Cluster {
         self.tasks.spawn(leaders::follow_shard(Rc::clone(self), shard.clone()));
         self.tasks.spawn(balance::keep_balance(Rc::clone(self), shard));
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
+            self.tasks.spawn(chronicle::note_integrity(Rc::clone(self), group.clone()));
             self.tasks.spawn(drain::keep_drained(Rc::clone(self), group));
         }
         self.tasks.spawn(own_address::keep_recorded(Rc::clone(self)));
@@ -297,6 +298,8 @@ impl Cluster {
             timing,
             durability: consensus::Durability::Always,
             log: LogKind::Meta,
+            data_dir: self.dir.clone(),
+            has_replicas: !self.is_alone(),
             // For nodes that are a little behind.
             sizes: Sizes { snapshot_after: SNAPSHOT_LOG_BYTES, kept: SNAPSHOT_LOG_BYTES / 16 },
         }
@@ -342,6 +345,12 @@ impl Cluster {
     /// Whether there is no other node.
     pub fn is_alone(&self) -> bool {
         self.topology.borrow().nodes().len() == 1
+    }
+
+    /// Whether this node has lost state in one of its two groups and has not caught up yet.
+    pub fn is_recovering(&self) -> bool {
+        let groups = self.groups.borrow();
+        groups.as_ref().is_some_and(|it| it.shard.is_recovering() || it.topology.is_recovering())
     }
 
     /// What all nodes agree on, as far as this one knows.

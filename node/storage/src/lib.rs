@@ -43,6 +43,7 @@ pub mod meta;
 pub mod snapshots;
 pub mod sync;
 pub mod utc;
+pub mod watermark;
 
 pub use contain::{contain_panics, contained};
 pub use disk::{
@@ -53,11 +54,12 @@ pub use identity::{DataDir, IdentityError};
 pub use journal::{Journal, JournalError};
 pub use log::{
     Archive, ArchivedSegment, Log, LogError, LogItem, LogOptions, LogTail, Record, RecordKind,
-    Stamp, Stretch,
+    Stamp, Stretch, Watermark, Watermarks,
 };
 pub use lost_writes::{Discarded, LostWrites};
 pub use meta::{Compaction, DiskMeta, Meta, MetaError, open_meta};
 pub use snapshots::{
-    PartialSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
+    PartialSnapshot, Preamble, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
 };
 pub use sync::{SyncTicket, Syncer, Unsynced};
+pub use watermark::{GroupWatermark, Marks, Position, SavedVote};
