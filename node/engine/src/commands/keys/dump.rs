@@ -81,7 +81,8 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
     .differs("Not in Redis: `cluster-cli restore` and `import` use it for large values.")
     .categories(Categories::DANGEROUS)
     .revision(BACKUP_COMMANDS)
-    .complexity("O(N) where N is the size of the payload."),
+    .complexity("O(N) where N is the size of the payload.")
+        .growth(Growth::Unknown),
     run: Run::Write(restore_chunks),
 };
 
