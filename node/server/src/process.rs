@@ -8,6 +8,7 @@ use std::time::Duration;
 use quoris_config::LogLevel;
 use quoris_gateway::observe::traces::Trace;
 use quoris_gateway::process::{CpuUse, DiskUse, MemoryUse, Process};
+use rustix::process::{Resource, getrlimit};
 
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
