@@ -315,7 +315,8 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet:
-              path: /readyz
+              # Keys are still served while the topology group has no quorum.
+              path: /readyz?exclude=topology
               port: admin
             periodSeconds: 2
             timeoutSeconds: 2

@@ -101,11 +101,13 @@ for port; do
     kill "${nodes[$port]}"
     wait "${nodes[$port]}" || true
     start "$new" "$port"
-    until_true "$new/cluster-cli" check "127.0.0.1:$port"
+    # The new tool may need commands that the remaining old nodes lack.
+    until_true "$old/cluster-cli" check "127.0.0.1:$port"
     has_grown() { [ "$(redis-cli -c -p "$port" get counter)" -gt "${before:-0}" ]; }
     until_true has_grown
     echo "upgrade test: $SECONDS s, one more node runs the new release"
 done
+until_true "$new/cluster-cli" check "127.0.0.1:$1"
 
 kill "$client"
 wait "$client" || fail "$(cat "$dir/client.log")"

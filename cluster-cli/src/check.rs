@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::{
     args::Target,
     failure::{Code, Failure, Outcome},
-    findings::{Finding, Severity, judge, judge_jobs, sort, worst},
+    findings::{Finding, Severity, accepts_changes, judge, judge_jobs, sort, worst},
     jobs::job::known_to,
     output::{say, show},
     status::summary_of,
@@ -19,7 +19,7 @@ const WIDTH: usize = 80;
 
 /// Runs `check`.
 pub async fn check(args: &Target) -> Outcome {
-    let survey = survey::take(&args.node, args.access.password.as_deref()).await?;
+    let survey = survey::take_confirmed(&args.node, args.access.password.as_deref()).await?;
     let findings = judge(&survey);
     if args.output.json {
         print_document(&survey, &findings);
@@ -37,9 +37,11 @@ pub async fn check(args: &Target) -> Outcome {
 /// Runs `doctor`.
 pub async fn doctor(args: &Target) -> Outcome {
     let password = args.access.password.as_deref();
-    let survey = survey::take(&args.node, password).await?;
+    let survey = survey::take_confirmed(&args.node, password).await?;
     let mut findings = judge(&survey);
-    findings.extend(judge_jobs(&known_to(&args.node, password).await, &survey.entrance()));
+    if accepts_changes(&survey) {
+        findings.extend(judge_jobs(&known_to(&args.node, password).await, &survey.entrance()));
+    }
     sort(&mut findings);
     if args.output.json {
         print_document(&survey, &findings);
@@ -53,8 +55,8 @@ pub async fn doctor(args: &Target) -> Outcome {
 
 fn all_is_well(survey: &Survey) -> String {
     format!(
-        "ok: {} on {}; every slot is owned, every shard has its leader and all its followers, and \
-         all nodes agree",
+        "ok: {} on {}; every shard and the topology group can commit, and every replica is \
+         receiving the log",
         counted(survey.view.shards.len() as u64, "shard"),
         counted(survey.answers.len() as u64, "node")
     )
@@ -71,13 +73,21 @@ fn conclude(findings: &[Finding]) -> Outcome {
     let found = counted(count as u64, "finding");
     match worst(findings) {
         Some(Severity::Broken) => {
-            Err(Failure::new(Code::Broken, format!("{found}; part of the cluster is not served")))
+            Err(Failure::new(Code::Broken, format!("{found}; part of the cluster is unavailable")))
         }
         Some(Severity::Degraded) => {
             Err(Failure::new(Code::Degraded, format!("{found}; every slot is served")))
         }
         Some(Severity::Advice) | None => Ok(()),
     }
+}
+
+/// Succeeds if the cluster is healthy. Otherwise fails with the exit code of `check` and all findings.
+pub fn require_healthy(survey: &Survey) -> Outcome {
+    let findings = judge(survey);
+    let problems = findings.iter().filter(|finding| finding.severity > Severity::Advice);
+    let problems: Vec<&str> = problems.map(|finding| finding.text.as_str()).collect();
+    conclude(&findings).map_err(|failure| Failure::new(failure.code, problems.join("; ")))
 }
 
 /// Each finding with what follows from it and what mends it.
@@ -108,8 +118,8 @@ mod tests {
         view.shards[1].members[2].id = "silent".into();
         let expected = "
 degraded: 127.0.0.1:7005 of shard B does not answer
-  The others go on without it. Start it again; if it is gone for good, put an
-  empty node in its place.
+  Start it again; if it is gone for good, put an empty node in its place. Error:
+  no answer
   $ cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000
 ";
         assert_eq!(explain(&judge(&survey(view))), expected);

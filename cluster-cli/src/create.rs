@@ -9,7 +9,7 @@
 //! Whoever names one node of a process that runs several means them all.
 //!
 //! Nodes that already are the cluster asked for are left alone, and that is a
-//! success: a deployment may run `create` on every start.
+//! success once it is healthy: a deployment may run `create` on every start.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     args::Create,
+    check::require_healthy,
     client::Client,
     confirm::confirm,
     endpoint::Endpoint,
     failure::{Code, Failure, Outcome},
-    findings::{Severity, judge},
     hosts,
     membership::join::{Home, deliver_plan},
     output::{say, show, tell},
@@ -72,6 +72,12 @@ pub async fn run(args: &Create) -> Outcome {
             progress.finish();
             announce(args, Formed::Now, None);
             return Ok(());
+        }
+        if !args.consent.dry_run {
+            let mut progress = Progress::new(args.output.json);
+            wait_until_healthy(&nodes, password, Instant::now() + args.timeout, &mut progress)
+                .await?;
+            progress.finish();
         }
         announce(args, Formed::Already, None);
         return Ok(());
@@ -198,7 +204,7 @@ pub async fn take(node: &mut Connection, sealed: &str) -> Outcome {
     node.call_patiently(&["CLUSTER", "FORM", sealed], TAKES_A_PLAN_WITHIN).await.map(drop)
 }
 
-/// Until every node answers, every shard has its leader and all agree.
+/// Waits until `check` would succeed.
 async fn wait_until_healthy(
     nodes: &[Endpoint],
     password: Option<&str>,
@@ -211,9 +217,9 @@ async fn wait_until_healthy(
             Ok(survey) if survey.answers.len() < nodes.len() => {
                 format!("{} of {} nodes are in", survey.answers.len(), nodes.len())
             }
-            Ok(survey) => match judge(&survey).first() {
-                Some(finding) if finding.severity > Severity::Advice => finding.text.clone(),
-                _ => return Ok(()),
+            Ok(survey) => match require_healthy(&survey) {
+                Ok(()) => return Ok(()),
+                Err(problems) => problems.to_string(),
             },
             // They start anew as members, and are away for a moment.
             Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {
@@ -225,11 +231,12 @@ async fn wait_until_healthy(
         if Instant::now() >= deadline {
             let first = &nodes[0];
             return Err(Failure::unfinished(format!(
-                "the nodes took the plan, but the cluster is not whole yet: {missing}; \
-                 look again with `cluster-cli check {first}`"
+                "the nodes took the plan, but the cluster is not healthy: {missing}; \
+                 see `cluster-cli doctor {first}`"
             )));
         }
-        progress.step(format!("waiting for the nodes: {missing}"));
+        let first = missing.split(';').next().unwrap_or_default();
+        progress.step(format!("waiting for the nodes: {first}"));
         sleep(backoff.next_delay()).await;
     }
 }

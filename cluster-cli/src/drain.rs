@@ -1,6 +1,7 @@
 //! `cluster-cli drain`: a node gives up all leadership and takes none, so that its
 //! machine can be worked on without a failover.
 
+use quoris_survey::health::GroupHealth;
 use serde_json::json;
 use tokio::time::{Duration, Instant, sleep};
 
@@ -12,7 +13,6 @@ use crate::{
     output::say,
     progress::Progress,
     survey::report,
-    view::Role,
     wire::Connection,
 };
 
@@ -64,7 +64,14 @@ async fn wait_until_follower(node: &Endpoint, args: &Drain) -> Outcome {
     let mut progress = Progress::new(args.output.json);
     loop {
         let now = report(node, args.access.password.as_deref()).await?;
-        if now.own_entry().is_none_or(|member| member.role == Role::Follower) {
+        let health = now.health.map_err(|error| {
+            Failure::unfinished(format!("cannot verify that {node} has stopped leading: {error}"))
+        })?;
+        let leads = |group: &GroupHealth| group.leader.as_ref() == Some(&now.id);
+        let topology = &health.topology;
+        let can_transfer_topology = topology.has_quorum && topology.voters.len() > 1;
+        let is_pending = leads(&health.shard) || (leads(topology) && can_transfer_topology);
+        if !is_pending {
             return Ok(());
         }
         if Instant::now() >= deadline {

@@ -1,5 +1,5 @@
 //! `cluster-cli failover`: makes a follower the leader of its shard, and returns
-//! only when it is.
+//! only when that node has committed an entry as the leader.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     output::say,
     progress::Progress,
     survey::{Report, report},
-    view::{Role, Shard, slot_ranges},
+    view::{Shard, slot_ranges},
     wire::Connection,
 };
 
@@ -69,7 +69,7 @@ async fn wait_until_leader(target: &Endpoint, args: &Failover) -> Outcome {
     let deadline = Instant::now() + args.timeout;
     loop {
         let now = report(target, args.access.password.as_deref()).await?;
-        if now.own_entry().is_some_and(|member| member.role == Role::Leader) {
+        if now.health.is_ok_and(|health| health.shard.probe.is_some()) {
             return Ok(());
         }
         if Instant::now() >= deadline {

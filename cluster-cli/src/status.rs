@@ -21,7 +21,7 @@ use crate::{
 /// Runs the command.
 pub async fn run(args: &Target) -> Outcome {
     let password = args.access.password.as_deref();
-    let survey = survey::take(&args.node, password).await?;
+    let survey = survey::take_confirmed(&args.node, password).await?;
     let mut jobs = known_to(&args.node, password).await;
     jobs.retain(|job| !job.has_ended());
     if args.output.json {
@@ -88,9 +88,12 @@ fn shard_rows(place: usize, shard: &Shard, survey: &Survey) -> Vec<Vec<String>> 
         let lag = survey.lag(member).map_or_else(String::new, grouped);
         let mut row = vec![name, slots, member.address.to_string(), role.into()];
         row.extend(match &answer.report {
-            Ok(report) => {
-                [health(answer).into(), lag, grouped(report.key_count), bytes(report.memory_bytes)]
-            }
+            Ok(report) => [
+                health(answer, survey).into(),
+                lag,
+                grouped(report.key_count),
+                bytes(report.memory_bytes),
+            ],
             Err(_) => ["no answer".into(), lag, "-".into(), "-".into()],
         });
         row

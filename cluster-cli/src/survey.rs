@@ -7,11 +7,19 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use quoris_survey::COMMANDS;
 pub use quoris_survey::survey::*;
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant, sleep};
 
 use crate::{
-    address::Address, endpoint::Endpoint, failure::Outcome, tls, view::Member, wire::Connection,
+    address::Address,
+    endpoint::Endpoint,
+    failure::Outcome,
+    findings::{judge, worst},
+    tls,
+    view::Member,
+    wire::Connection,
 };
+
+const CONFIRM_DELAY: Duration = Duration::from_millis(300);
 
 /// Asks the cluster that `seed` belongs to.
 pub async fn take(seed: &Endpoint, password: Option<&str>) -> Outcome<Survey> {
@@ -28,6 +36,17 @@ pub async fn take(seed: &Endpoint, password: Option<&str>) -> Outcome<Survey> {
     Ok(Survey::of(&id, reports))
 }
 
+/// Like [`take`], but asks a second time if all nodes answer and the cluster is not healthy: a leader
+/// transfer or a topology change in progress looks like a fault for a few milliseconds.
+pub async fn take_confirmed(seed: &Endpoint, password: Option<&str>) -> Outcome<Survey> {
+    let survey = take(seed, password).await?;
+    if worst(&judge(&survey)).is_none() || survey.reports().count() < survey.answers.len() {
+        return Ok(survey);
+    }
+    sleep(CONFIRM_DELAY).await;
+    take(seed, password).await
+}
+
 /// Asks one node.
 pub async fn report(address: &Endpoint, password: Option<&str>) -> Outcome<Report> {
     ask(&mut Connection::open(address, password).await?, address).await
@@ -36,9 +55,11 @@ pub async fn report(address: &Endpoint, password: Option<&str>) -> Outcome<Repor
 /// Asks the node at the other end of a connection, which is at `address`.
 pub async fn ask(node: &mut Connection, address: &Address) -> Outcome<Report> {
     let (mut replies, mut asked) = (Vec::new(), Instant::now());
-    for command in COMMANDS {
+    let [facts @ .., health] = COMMANDS;
+    for command in facts {
         asked = Instant::now();
         replies.push(node.call(command).await?);
     }
+    replies.push(node.ask(health).await?);
     Ok(Report::read(&replies, address, tls::is_on(), asked)?)
 }

@@ -29,7 +29,7 @@
   const STATES = {
     ok: 'All is well',
     degraded: 'Less redundancy',
-    broken: 'Not all is served',
+    broken: 'Unavailable',
   }
 
   let theme = $state(localStorage.getItem('quoris-theme') ?? '')
@@ -37,7 +37,7 @@
 
   const page = $derived(route.page in PAGES ? (route.page as keyof typeof PAGES) : 'overview')
   const Page = $derived(PAGES[page][1])
-  const health = $derived(cluster.trouble ? 'broken' : (cluster.survey?.state ?? 'ok'))
+  const health = $derived(cluster.trouble ? 'broken' : (cluster.survey?.state ?? 'broken'))
 
   $effect(() => {
     document.documentElement.dataset.theme = theme
@@ -71,7 +71,7 @@
       Quoris
     </a>
     <a class="state {health}" href="#/overview">
-      <Icon name={health} size={14} />{cluster.trouble ? 'No answer' : STATES[health]}
+      <Icon name={health} size={14} />{cluster.trouble || !cluster.survey ? 'No answer' : STATES[health]}
     </a>
     <button class="plain menu" aria-expanded={isOpen} aria-controls="pages" onclick={() => (isOpen = !isOpen)}>
       <Icon name={isOpen ? 'close' : 'menu'} /><span class="unseen">Pages</span>

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     findings::{Severity, judge, worst},
+    health::{Group, local_problem},
     job::Job,
     survey::{Answer, Survey, number},
     view::{Role, Shard},
@@ -15,14 +16,22 @@ pub fn leader_keys(survey: &Survey) -> u64 {
     leaders.filter_map(|answer| Some(answer.report.as_ref().ok()?.key_count)).sum()
 }
 
-/// What a node does; a follower that is behind does it well, and its lag says the rest.
-pub fn health(answer: &Answer) -> &'static str {
+/// A node's state in a word or two; `ok` only if it is receiving both of its logs.
+pub fn health(answer: &Answer, survey: &Survey) -> &'static str {
+    let id = &answer.member.id;
+    let shard = &survey.view.shards[survey.view.home_of(id).expect("a member has a shard")];
+    let topology = Group::topology(survey);
+    let misses_topology = topology.committer().is_some() && !topology.replicates_to(id);
     let is = |field: &str| {
         answer.report.as_ref().is_ok_and(|report| number(&report.general, field) == Some(1))
     };
     match () {
         () if answer.report.is_err() => "no answer",
         () if is("loading") => "loading",
+        () if survey.health(id).is_none() => "unknown",
+        () if survey.health(id).and_then(local_problem).is_some() => "unavailable",
+        () if Group::shard(survey, shard).committer().is_none() => "no quorum",
+        () if !survey.is_replicating(id) || misses_topology => "not in sync",
         () if is("quoris_draining") => "drained",
         () => "ok",
     }
@@ -56,7 +65,7 @@ fn shard_value(shard: &Shard, survey: &Survey) -> Value {
             "keys": report.ok().map(|report| report.key_count),
             "memory_bytes": report.ok().map(|report| report.memory_bytes),
             "zone": answer.member.zone,
-            "health": health(answer),
+            "health": health(answer, survey),
             "lag_entries": survey.lag(&answer.member),
         })
     };

@@ -87,6 +87,14 @@ impl Endpoint {
         Self { address, expected: Expected::Node(node) }
     }
 
+    /// For a seed: the ID of the cluster that answered first, if any has.
+    pub fn seed_cluster(&self) -> Option<&str> {
+        match &self.expected {
+            Expected::Cluster(first) => first.get().map(String::as_str),
+            Expected::Member(_) | Expected::Node(_) => None,
+        }
+    }
+
     /// Where to connect.
     pub fn address(&self) -> &Address {
         &self.address

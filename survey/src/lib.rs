@@ -9,6 +9,7 @@ pub mod address;
 pub mod document;
 pub mod endpoint;
 pub mod findings;
+pub mod health;
 pub mod job;
 pub mod naming;
 pub mod reply;
@@ -18,9 +19,14 @@ pub mod view;
 
 use std::fmt;
 
-/// What each node is asked.
-pub const COMMANDS: [&[&str]; 4] =
-    [&["CLUSTER", "MYID"], &["CLUSTER", "SHARDS"], &["CLUSTER", "INFO"], &["INFO"]];
+/// What each node is asked. The last command can take two seconds.
+pub const COMMANDS: [&[&str]; 5] = [
+    &["CLUSTER", "MYID"],
+    &["CLUSTER", "SHARDS"],
+    &["CLUSTER", "INFO"],
+    &["INFO"],
+    &["CLUSTER", "HEALTH"],
+];
 
 /// A reply that makes no sense, told in a line.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,8 +12,9 @@ use crate::{
     Unreadable,
     address::Address,
     endpoint::Identity,
+    health::{Group, NodeHealth},
     reply::Read,
-    view::{Member, View},
+    view::{Member, Role, View},
 };
 
 /// The `name:value` lines of a reply, by name.
@@ -36,6 +37,8 @@ pub struct Report {
     pub info: Fields,
     /// `INFO`, field by field.
     pub general: Fields,
+    /// `CLUSTER HEALTH`, or why the node did not provide it.
+    pub health: Result<NodeHealth, String>,
     /// When it was asked for its time.
     pub asked: Instant,
 }
@@ -52,11 +55,16 @@ impl Report {
         by_tls: bool,
         asked: Instant,
     ) -> Result<Self, Unreadable> {
-        if let Some(error) = replies.iter().find_map(Reply::as_error) {
+        let [id, shards, info, general, health] = replies else {
+            return Err(Unreadable(format!("{address} has not answered everything")));
+        };
+        if let Some(error) = [id, shards, info, general].into_iter().find_map(Reply::as_error) {
             return Err(Unreadable(error.to_owned()));
         }
-        let [id, shards, info, general] = replies else {
-            return Err(Unreadable(format!("{address} has not answered everything")));
+        let health = match health.as_error() {
+            Some(error) => Err(error.to_owned()),
+            None => serde_json::from_slice(health.as_bytes().unwrap_or_default())
+                .map_err(|error| error.to_string()),
         };
         let general = fields(general);
         let identity = Identity::new(&general, id.text().unwrap_or_default());
@@ -68,6 +76,7 @@ impl Report {
             view: View::read(shards, &identity.cluster, address, by_tls)?,
             info: fields(info),
             general,
+            health,
             asked,
         })
     }
@@ -108,7 +117,7 @@ pub struct Answer {
 #[derive(Debug)]
 pub struct Survey {
     /// The view that the answers are ordered by: the one with the highest epoch
-    /// among the nodes that answered.
+    /// among the nodes that answered. Its leaders are those of the live Raft state.
     pub view: View,
     /// One for each member of the view.
     pub answers: Vec<Answer>,
@@ -129,10 +138,44 @@ impl Survey {
             .members()
             .map(|member| Answer {
                 member: member.clone(),
-                report: reports.remove(&member.id).unwrap_or_else(unheard),
+                report: reports.remove(&member.id).unwrap_or_else(unheard).and_then(|report| {
+                    let verified = member.endpoint().verify(&report.identity());
+                    verified.map(|()| report).map_err(|wrong| wrong.to_string())
+                }),
             })
             .collect();
-        Self { view, answers }
+        let mut survey = Self { view, answers };
+        survey.use_live_leaders();
+        survey
+    }
+
+    /// Replaces the recorded leader of each shard by the one that its members report.
+    fn use_live_leaders(&mut self) {
+        for place in 0..self.view.shards.len() {
+            let group = Group::shard(self, &self.view.shards[place]);
+            if !group.is_known() {
+                continue;
+            }
+            let leader = group.leader().map(str::to_owned);
+            for member in &mut self.view.shards[place].members {
+                let leads = leader.as_ref() == Some(&member.id);
+                member.role = if leads { Role::Leader } else { Role::Follower };
+            }
+        }
+        for (answer, member) in self.answers.iter_mut().zip(self.view.members()) {
+            answer.member.role = member.role;
+        }
+    }
+
+    /// The live Raft state of one member, if it reported that.
+    pub fn health(&self, id: &str) -> Option<&NodeHealth> {
+        self.report(id)?.health.as_ref().ok()
+    }
+
+    /// Whether the member has just received a new entry of its shard's log.
+    pub fn is_replicating(&self, id: &str) -> bool {
+        let shard = self.view.home_of(id).map(|place| &self.view.shards[place]);
+        shard.is_some_and(|shard| Group::shard(self, shard).replicates_to(id))
     }
 
     /// The answer of one member.
@@ -166,10 +209,13 @@ impl Survey {
         Some(applied(report)?.saturating_sub(applied(self.report(&follower.id)?)?))
     }
 
-    /// A node that answered, as the argument that other commands of the tool take.
+    /// The address to name in recommended commands: that of the topology leader, which needs no other
+    /// node to forward a change, or else of any node that answered.
     pub fn entrance(&self) -> String {
+        let leader = Group::topology(self).committer().map(|(leader, _)| leader);
         let answered = self.answers.iter().find(|answer| answer.report.is_ok());
-        answered.map_or_else(String::new, |answer| answer.member.address.to_string())
+        let node = leader.or(answered.map(|answer| &answer.member));
+        node.map_or_else(String::new, |node| node.address.to_string())
     }
 
     /// The highest epoch that any node has reached.
@@ -221,7 +267,10 @@ pub mod fixture {
     //! A cluster of two shards of three nodes, for the tests of what reads surveys.
 
     use super::{Address, Answer, Fields, Instant, Member, Report, Survey, View};
-    use crate::view::{Role, Shard};
+    use crate::{
+        health::{GroupHealth, NodeHealth},
+        view::{Role, Shard},
+    };
 
     /// Ports 7000 to 7005, the first of each shard leads.
     pub fn whole() -> View {
@@ -246,6 +295,37 @@ pub mod fixture {
         View { shards: vec![shard((0, 8191), 7000), shard((8192, 16383), 7003)] }
     }
 
+    /// What `me` reports of a group whose leader, if it has one, replicates to all running members.
+    fn group(me: &Member, voters: &Shard, members: &[&Member]) -> GroupHealth {
+        let ids = |members: &[&Member]| members.iter().map(|it| it.id.clone()).collect::<Vec<_>>();
+        let running = |members| -> Vec<String> {
+            ids(members).into_iter().filter(|id| !id.starts_with("silent")).collect()
+        };
+        let leader = voters.leader().map(|leader| leader.id.clone());
+        let voters: Vec<&Member> = voters.members.iter().collect();
+        let has_quorum = running(&voters).len() * 2 > voters.len();
+        let commits = has_quorum && leader.as_ref() == Some(&me.id);
+        let probe = commits.then(|| running(members));
+        GroupHealth {
+            term: 1,
+            leader,
+            has_quorum,
+            voters: ids(&voters),
+            probe,
+            ..GroupHealth::default()
+        }
+    }
+
+    /// The members of the first shard are also the voters of the topology group.
+    fn health(me: &Member, view: &View) -> NodeHealth {
+        let home = &view.shards[view.home_of(&me.id).expect("it is a member")];
+        NodeHealth {
+            shard: group(me, home, &home.members.iter().collect::<Vec<_>>()),
+            topology: group(me, &view.shards[0], &view.members().collect::<Vec<_>>()),
+            ..NodeHealth::default()
+        }
+    }
+
     /// What asking the nodes of this view gave; those whose id starts with
     /// `silent` did not answer.
     pub fn survey(view: View) -> Survey {
@@ -257,6 +337,7 @@ pub mod fixture {
             view: view.clone(),
             info: Fields::from([("cluster_current_epoch".into(), "3".into())]),
             general: Fields::new(),
+            health: Ok(health(member, &view)),
             asked: Instant::now(),
         };
         let answer = |member: &Member| Answer {

@@ -146,11 +146,15 @@ impl View {
     }
 
     /// What two nodes must agree on: who owns which slots, who is in which
-    /// shard, who leads it. Offsets and addresses may differ for a moment.
+    /// shard, who leads it if `other` has a leader for it. Offsets and addresses may differ for a moment.
     pub fn agrees_with(&self, other: &Self) -> bool {
+        let leaderless = other.shards.iter().filter(|shard| shard.leader().is_none());
+        let leaderless: Vec<&str> = leaderless.map(|shard| shard.id.as_str()).collect();
         let essence = |view: &Self| -> BTreeMap<String, (Role, Vec<SlotRange>)> {
             let place = |shard: &Shard, member: &Member| {
-                (member.id.clone(), (member.role, shard.slots.clone()))
+                let role =
+                    if leaderless.contains(&&*shard.id) { Role::Follower } else { member.role };
+                (member.id.clone(), (role, shard.slots.clone()))
             };
             let shards = view.shards.iter();
             shards.flat_map(|shard| shard.members.iter().map(|m| place(shard, m))).collect()

@@ -229,7 +229,7 @@ pub struct Operate {
     /// Followers per shard: 0, 2 or 4
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub replicas: usize,
-    /// End as soon as there is nothing more to do for the nodes that answer
+    /// End when there is nothing more to do; fails unless the cluster is then healthy
     #[arg(long)]
     pub once: bool,
     /// How often to look whether there is something to do

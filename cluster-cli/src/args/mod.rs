@@ -23,7 +23,7 @@ use crate::{endpoint::Endpoint, log::Since, selection::Selection};
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done, or nothing was wrong
-  1  check: part of the cluster cannot be served; compare: values differ
+  1  check: a shard or the topology group cannot commit; compare: values differ
   2  the command line could not be understood
   3  a node did not answer, or did not let us in
   4  refused, nothing was changed

@@ -101,7 +101,7 @@ fn lines(item: &LogItem) -> Vec<String> {
     let Record { index, term, stamp, .. } = record;
     let start = format!("{index}  term {term}  ");
     match record.kind {
-        RecordKind::Blank => vec![start + "a leader begins"],
+        RecordKind::Blank => vec![start + "no-op (new leader or health probe)"],
         RecordKind::Membership => vec![start + "the members of the shard"],
         RecordKind::Batch => {
             let start = start + &time::format(stamp.now_ms) + "  ";

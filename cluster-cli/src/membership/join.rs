@@ -128,7 +128,7 @@ pub async fn wait_until_in(
     }
 }
 
-/// Whether a node takes itself for a member of the shard that it was invited to, and votes there.
+/// Whether a node takes itself for a member of the shard that it was invited to, votes there and receives its log.
 /// Before that it is the only node of a shard of its own, and then a learner.
 fn is_in(survey: &Survey, id: &str) -> bool {
     let is_voter = || {
@@ -142,7 +142,7 @@ fn is_in(survey: &Survey, id: &str) -> bool {
             votes && is_informed && meant? == own? && number(&report.general, "loading") != Some(1),
         )
     };
-    is_voter().unwrap_or(false)
+    is_voter().unwrap_or(false) && survey.is_replicating(id)
 }
 
 /// How many keys a node has, of how many that its leader has.

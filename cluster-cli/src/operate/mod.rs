@@ -21,6 +21,7 @@ use crate::{
         Access, AddNode, AddShard, Consent, Measure, Operate, Output, Pace, Rebalance, RemoveNode,
         RemoveShard, ReplaceNode,
     },
+    check::require_healthy,
     client::Client,
     create,
     endpoint::Endpoint,
@@ -31,6 +32,7 @@ use crate::{
     recruit::{self, Recruit},
     reshard,
     stop::Stop,
+    survey,
     view::View,
     wire::Connection,
 };
@@ -40,6 +42,8 @@ const STEP_WITHIN: Duration = Duration::from_mins(1);
 const COPY_WITHIN: Duration = Duration::from_hours(1);
 /// How long to go on with `--once` when a step fails.
 const PATIENCE: Duration = Duration::from_mins(2);
+/// How long `--once` waits for a cluster that needs no step to become healthy, as after an election.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command.
 pub async fn run(args: &Operate) -> Outcome {
@@ -68,10 +72,13 @@ struct Operator<'a> {
 }
 
 /// Why there is nothing to do at present.
-struct Idle {
-    text: String,
-    /// Nobody is left in the cluster who is not meant to be.
-    is_done: bool,
+enum Idle {
+    /// The cluster is healthy, and has no member that it should not have.
+    Done(String),
+    /// The members are the intended ones, but the cluster is not healthy.
+    Unhealthy(Failure),
+    /// The next step cannot be taken.
+    Blocked(String),
 }
 
 impl Operator<'_> {
@@ -86,8 +93,8 @@ impl Operator<'_> {
                     said.clear();
                     continue;
                 }
-                Ok(Some(idle)) => idle.text,
-                Err(failure) => failure.to_string(),
+                Ok(Some(Idle::Done(text) | Idle::Blocked(text))) => text,
+                Ok(Some(Idle::Unhealthy(failure))) | Err(failure) => failure.to_string(),
             };
             if text != said {
                 tell(&text);
@@ -100,16 +107,22 @@ impl Operator<'_> {
     async fn run_once(&mut self) -> Outcome {
         let mut deadline = Instant::now() + PATIENCE;
         let mut backoff = crate::retry::backoff();
+        let mut settled = Instant::now() + SETTLE_TIMEOUT;
         loop {
             match self.turn().await {
-                Ok(None) => deadline = Instant::now() + PATIENCE,
-                Ok(Some(Idle { text, is_done: true })) => {
+                Ok(None) => {
+                    (deadline, settled) = (Instant::now() + PATIENCE, Instant::now() + STEP_WITHIN);
+                }
+                Ok(Some(Idle::Done(text))) => {
                     tell(text);
                     return Ok(());
                 }
-                Ok(Some(idle)) => return Err(Failure::unfinished(idle.text)),
+                Ok(Some(Idle::Blocked(text))) => return Err(Failure::unfinished(text)),
+                Ok(Some(Idle::Unhealthy(failure))) if Instant::now() >= settled => {
+                    return Err(failure);
+                }
                 Err(failure) if Instant::now() >= deadline => return Err(failure),
-                Err(_) => sleep(backoff.next_delay()).await,
+                Ok(Some(Idle::Unhealthy(_))) | Err(_) => sleep(backoff.next_delay()).await,
             }
         }
     }
@@ -118,25 +131,48 @@ impl Operator<'_> {
     async fn turn(&mut self) -> Outcome<Option<Idle>> {
         // Nodes come and go at these addresses, so an identity holds for one step only.
         let nodes: Vec<Endpoint> = self.args.nodes.iter().cloned().map(Endpoint::seed).collect();
-        let (seats, view) = look(&nodes, self.args.access.password.as_deref()).await?;
-        let text = match next_step(&seats, view.as_ref(), self.copies, self.resets) {
-            Step::Rest => {
-                self.resets = false;
-                let text = "the cluster is as it is meant".into();
-                return Ok(Some(Idle { text, is_done: true }));
-            }
-            Step::Wait(reason) => format!("waiting: {reason}"),
+        let password = self.args.access.password.as_deref();
+        let (seats, view) = look(&nodes, password).await?;
+        if let Some(conflict) = cluster_conflict(&seats, &nodes) {
+            return Ok(Some(Idle::Blocked(conflict)));
+        }
+        let entrance = entrance(&seats, &nodes);
+        let waiting = match next_step(&seats, view.as_ref(), self.copies, self.resets) {
+            Step::Rest => None,
+            Step::Wait(reason) => Some(format!("waiting: {reason}")),
             step => {
                 self.resets |= matches!(step, Step::RemoveShard(_));
-                take(step, entrance(&seats, &nodes), &nodes, self.args).await?;
+                take(step, entrance, &nodes, self.args).await?;
                 return Ok(None);
             }
         };
-        self.resets &= view.is_none();
-        let is_done =
+        self.resets &= waiting.is_some() && view.is_none();
+        let has_only_intended_members =
             view.is_some_and(|view| view.members().all(|member| is_meant(member, &seats)));
-        Ok(Some(Idle { text, is_done }))
+        let idle = match waiting {
+            Some(reason) if !has_only_intended_members => Idle::Blocked(reason),
+            waiting => match require_healthy(&survey::take(entrance, password).await?) {
+                Ok(()) => Idle::Done(waiting.unwrap_or("the cluster is as it is meant".into())),
+                Err(problems) => {
+                    let waiting = waiting.map_or_else(String::new, |reason| format!("; {reason}"));
+                    let text = format!("the cluster is not healthy: {problems}{waiting}");
+                    Idle::Unhealthy(Failure::new(problems.code, text))
+                }
+            },
+        };
+        Ok(Some(idle))
     }
+}
+
+/// Names two nodes that belong to different clusters. Any step could then change the wrong cluster.
+fn cluster_conflict(seats: &[Seat], nodes: &[Endpoint]) -> Option<String> {
+    let members = nodes.iter().zip(seats).filter(|(_, it)| matches!(it.holder, Holder::Member(_)));
+    let mut members = members.map(|(node, _)| node);
+    let first = members.next()?;
+    let other = members.find(|node| node.seed_cluster() != first.seed_cluster())?;
+    Some(format!(
+        "{first} and {other} belong to different clusters; stop the one that is misplaced"
+    ))
 }
 
 /// A node that belongs to the cluster.

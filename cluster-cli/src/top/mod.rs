@@ -174,6 +174,7 @@ impl Watch {
             .ok_or_else(|| Failure::unreachable("no node of the cluster answers any more"))?;
         if args.output.json {
             say(json!({
+                "summary": screen.summary,
                 "totals": screen.totals,
                 "nodes": screen.rows,
                 "hot_slots": screen.hot_slots,

@@ -38,6 +38,7 @@ struct State {
     /// The newest first.
     moves: Vec<Move>,
     drained: Option<NodeId>,
+    killed: Vec<NodeId>,
 }
 
 /// Some nodes that know each other as soon as they are given a plan.
@@ -91,6 +92,8 @@ impl Fakes {
 
     /// Stops answering on one node; connections to it are refused from now on.
     pub async fn kill(&mut self, place: usize) {
+        let id = NodeId::new([place as u8 + 1; 20]);
+        self.state.lock().expect("no test panics while it holds the state").killed.push(id);
         self.tasks[place].abort();
         let ended = (&mut self.tasks[place]).await;
         assert!(ended.is_err_and(|error| error.is_cancelled()), "the node served until now");
@@ -161,6 +164,7 @@ impl State {
             ["CLUSTER", "MYID"] => bulk(&id.to_string()),
             ["CLUSTER", "INFO"] => bulk("cluster_current_epoch:1\r\n"),
             ["CLUSTER", "SHARDS"] => self.shards(id),
+            ["CLUSTER", "HEALTH"] => bulk(&self.health(id)),
             ["CLUSTER", "EVENTS", ..] => format!(
                 "*2\r\n{}{}",
                 event(1000, false, "started", self.ports[&id]),
@@ -212,6 +216,25 @@ impl State {
             )),
             _ => "-ERR unknown command\r\n".into(),
         })
+    }
+
+    /// Every leader with a quorum replicates to all running members. The last running node that is not
+    /// drained leads the topology group.
+    fn health(&self, id: NodeId) -> String {
+        let group = |leader: NodeId, members: &[NodeId]| {
+            let running: Vec<_> = members.iter().filter(|it| !self.killed.contains(it)).collect();
+            let commits = leader == id && running.len() * 2 > members.len();
+            json!({ "leader": leader, "voters": members, "probe": commits.then_some(running) })
+        };
+        let Some(plan) = self.plans.get(&id) else {
+            return json!({ "shard": group(id, &[id]), "topology": group(id, &[id]) }).to_string();
+        };
+        let home = plan.shards.iter().find(|shard| shard.members.contains(&id));
+        let shard = home.map(|home| group(self.leaders[&home.id.to_string()], &home.members));
+        let all: Vec<NodeId> = plan.nodes.iter().map(|node| node.id).collect();
+        let eligible = |it: &&NodeId| !self.killed.contains(it) && self.drained != Some(**it);
+        let topology = group(*all.iter().rfind(eligible).expect("a node is running"), &all);
+        json!({ "shard": shard.unwrap_or(json!({})), "topology": topology }).to_string()
     }
 
     fn form(&mut self, id: NodeId, sealed: &str) -> Option<String> {

@@ -20,7 +20,7 @@
   const TITLES = {
     ok: 'All is well',
     degraded: 'Everything is served, with less redundancy than meant',
-    broken: 'Part of the data is not served',
+    broken: 'Part of the cluster is unavailable',
   }
 
   let chosen = $state<string | null>(null)
@@ -37,7 +37,8 @@
 
 <div class="stack">
   <div>
-    <h1 class="{survey.state}"><Icon name={survey.state} size={20} />{TITLES[survey.state]}</h1>
+    {#if cluster.trouble}<h1 class="broken"><Icon name="broken" size={20} />The state of the cluster is unknown</h1>
+    {:else}<h1 class="{survey.state}"><Icon name={survey.state} size={20} />{TITLES[survey.state]}</h1>{/if}
     <p class="muted">
       {counted(survey.shards.length, 'shard')}, {counted(nodes.length, 'node')}, {counted(survey.keys, 'key')}
     </p>
@@ -52,7 +53,7 @@
       <Spark values={of('operations')} />
     </div>
     <div class="card">
-      <dt>Latency, p99</dt>
+      <dt title="From the arrival of a command to its reply, including the wait for the commit">Latency, p99</dt>
       <dd>{last('p99') === null ? '–' : micros(last('p99')!)}</dd>
       <Spark values={of('p99')} />
     </div>

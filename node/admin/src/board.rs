@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quoris_gateway::Gateway;
 use quoris_gateway::metrics::{Member, Sample};
+use quoris_survey::health::readiness;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -37,8 +38,9 @@ enum Question {
         user: String,
         answer: oneshot::Sender<bool>,
     },
-    Hindrance {
-        answer: oneshot::Sender<Option<&'static str>>,
+    Readiness {
+        with_topology: bool,
+        answer: oneshot::Sender<Result<(), String>>,
     },
     Members {
         answer: oneshot::Sender<Vec<Member>>,
@@ -174,9 +176,12 @@ impl Board {
         self.ask(|answer| Question::Metrics { by: by.cloned(), answer }).await
     }
 
-    /// What keeps every node from serving.
-    pub(crate) async fn hindrances(&self) -> Vec<(u16, Told<Option<&'static str>>)> {
-        self.ask(|answer| Question::Hindrance { answer }).await
+    /// The [`readiness`] of every node.
+    pub(crate) async fn readiness(
+        &self,
+        with_topology: bool,
+    ) -> Vec<(u16, Told<Result<(), String>>)> {
+        self.ask(|answer| Question::Readiness { with_topology, answer }).await
     }
 
     async fn ask<T>(
@@ -223,8 +228,9 @@ impl Seat {
                 Question::AcceptsHost { host, user, answer } => {
                     let _ = answer.send(gateway.accepts_host(&host, &user));
                 }
-                Question::Hindrance { answer } => {
-                    let _ = answer.send(gateway.hindrance());
+                Question::Readiness { with_topology, answer } => {
+                    let id = &gateway.identity.node;
+                    let _ = answer.send(readiness(id, &gateway.health(), with_topology));
                 }
                 Question::Members { answer } => {
                     let _ = answer.send(gateway.members());

@@ -24,12 +24,12 @@ use std::time::Duration;
 use hyper::StatusCode;
 use quoris_config::reference;
 use quoris_config::table::GROUPS;
-use quoris_consensus::{Tcp, Transport as _};
 use quoris_gateway::metrics::Member;
 use quoris_resp::Reply;
 use quoris_survey::COMMANDS;
 use quoris_survey::address::Address;
 use quoris_survey::document::document;
+use quoris_survey::endpoint::{Endpoint, Identity};
 use quoris_survey::job::{self, STATUS};
 use quoris_survey::survey::{Report, Survey};
 use serde::{Deserialize, Serialize, Serializer};
@@ -41,15 +41,13 @@ use tokio::time::{Instant, timeout};
 use crate::board::Board;
 use crate::guard;
 use crate::json::Json;
-use crate::speak::{Command, Credentials, Silence, converse};
+use crate::speak::{Command, Credentials, Route, Silence, converse};
 
 /// A session that nobody uses is over after this.
 const IDLE: Duration = Duration::from_hours(1);
 /// Who logs in beyond that ends the session that was idle for longest.
 const SESSIONS_MAX: usize = 256;
-/// How long a node may take to accept a connection.
-const CONNECT: Duration = Duration::from_secs(1);
-/// How long it may take to answer, unless the page says otherwise.
+/// How long a node may take to answer, unless the page says otherwise.
 const PATIENCE_MS: u64 = 5_000;
 /// The same where a person watches.
 const HASTE_MS: u64 = 3_000;
@@ -287,7 +285,7 @@ impl Door {
         let Some(stream) = stream else {
             return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "No node runs here."));
         };
-        let said = converse(stream, credentials, commands);
+        let said = converse(Route::Local(stream), credentials, commands);
         match timeout(Duration::from_millis(patience_ms), said).await {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(Silence::Refused(text))) if text.starts_with("DENIED") => {
@@ -312,22 +310,21 @@ impl Door {
     ) -> Result<Vec<Reply>, String> {
         let patience = Duration::from_millis(patience_ms);
         let said = if let Some(stream) = self.board.connect(&member.id, peer) {
-            timeout(patience, converse(stream, credentials, commands)).await
+            timeout(patience, converse(Route::Local(stream), credentials, commands)).await
         } else {
             let address = member.address.as_deref();
             let address =
                 address.ok_or("it serves clients by TLS only, and has to be asked itself")?;
             let permit = timeout(patience, self.outbound.acquire()).await;
             let _permit = permit.map_err(|_| "too many concurrent dashboard requests")?;
-            let connected = timeout(CONNECT, Tcp.connect(address)).await;
-            let stream = connected.map_err(|_| "it does not answer")?;
-            let stream = stream.map_err(|error| format!("it cannot be reached: {error}"))?;
-            timeout(patience, converse(stream, credentials, commands)).await
+            let Member { id, cluster, shard, .. } = member.clone();
+            let member = Endpoint::member(address.parse()?, Identity { cluster, shard, node: id });
+            timeout(patience, converse(Route::Remote(&member), credentials, commands)).await
         };
         match said {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(Silence::Refused(text))) => Err(text),
-            Ok(Err(Silence::Broken(error))) => Err(format!("it broke off: {error}")),
+            Ok(Err(Silence::Broken(error))) => Err(format!("the connection failed: {error}")),
             Err(_) => Err("it does not answer".to_owned()),
         }
     }

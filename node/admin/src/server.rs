@@ -146,7 +146,7 @@ async fn answer(
             metrics(&desk.board, &Asker { peer: peer.ip(), host, credentials }).await
         }
         "/healthz" => reply(StatusCode::OK, PLAIN, "ok\n"),
-        "/readyz" => readiness(&desk.board).await,
+        "/readyz" => readiness(&desk.board, request.uri().query()).await,
         path => match page::find(path) {
             Some((kind, content)) => reply(StatusCode::OK, kind, content),
             None => reply(StatusCode::NOT_FOUND, PLAIN, "there is nothing of this name\n"),
@@ -215,18 +215,19 @@ fn stranger() -> Reply {
     reply
 }
 
-async fn readiness(board: &Board) -> Reply {
+async fn readiness(board: &Board, query: Option<&str>) -> Reply {
+    let with_topology = !query.unwrap_or_default().split('&').any(|it| it == "exclude=topology");
     let (mut text, mut status) = (String::new(), StatusCode::OK);
-    for (port, told) in board.hindrances().await {
-        let hindrance = match told {
-            Told::Answer(hindrance) => hindrance,
-            Told::Absent => Some("it does not run"),
-            Told::Silent => Some("it does not answer"),
+    for (port, told) in board.readiness(with_topology).await {
+        let problem = match told {
+            Told::Answer(readiness) => readiness.err(),
+            Told::Absent => Some("does not run".to_owned()),
+            Told::Silent => Some("does not answer".to_owned()),
         };
-        if hindrance.is_some() {
+        if problem.is_some() {
             status = StatusCode::SERVICE_UNAVAILABLE;
         }
-        let _ = writeln!(text, "{port}: {}", hindrance.unwrap_or("ready"));
+        let _ = writeln!(text, "{port}: {}", problem.as_deref().unwrap_or("ready"));
     }
     reply(status, PLAIN, text)
 }

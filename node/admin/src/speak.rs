@@ -1,9 +1,16 @@
 //! Speaks to a node as a client does.
 
 use std::io;
+use std::time::Duration;
 
+use quoris_consensus::{Tcp, Transport as _};
 use quoris_resp::{Reply, ReplyScanner, encode_command};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
+use quoris_survey::endpoint::{Endpoint, Identity};
+use quoris_survey::survey::fields;
+use tokio::io::{
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, split,
+};
+use tokio::time::timeout;
 
 /// A command, word by word.
 pub(crate) type Command = Vec<String>;
@@ -13,6 +20,8 @@ pub(crate) type Credentials = Option<(String, String)>;
 
 /// The replies to all commands of a conversation may be as long together.
 const REPLIES_BYTES_MAX: usize = 16 << 20;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// By this name a node lists its connections.
 const NAME: &str = "dashboard";
@@ -31,12 +40,36 @@ impl From<io::Error> for Silence {
     }
 }
 
-/// Logs in, says `commands`, and returns the reply to each.
+/// How a node is reached.
+pub(crate) enum Route<'a> {
+    /// In memory, to a node of this process that was looked up by its ID.
+    Local(DuplexStream),
+    /// Over TCP. No command is sent until the server has proved to be this member.
+    Remote(&'a Endpoint),
+}
+
+/// Connects, logs in, sends `commands`, and returns the reply to each.
 ///
 /// # Errors
-/// If the node refuses the user or breaks off.
+/// If the node refuses the user, is not the expected one, or the connection fails.
 pub(crate) async fn converse(
+    route: Route<'_>,
+    credentials: &Credentials,
+    commands: &[Command],
+) -> Result<Vec<Reply>, Silence> {
+    match route {
+        Route::Local(stream) => exchange(stream, None, credentials, commands).await,
+        Route::Remote(member) => {
+            let connected = timeout(CONNECT_TIMEOUT, Tcp.connect(&member.to_string())).await;
+            let stream = connected.map_err(io::Error::from)??;
+            exchange(stream, Some(member), credentials, commands).await
+        }
+    }
+}
+
+async fn exchange(
     stream: impl AsyncRead + AsyncWrite,
+    expected: Option<&Endpoint>,
     credentials: &Credentials,
     commands: &[Command],
 ) -> Result<Vec<Reply>, Silence> {
@@ -51,6 +84,15 @@ pub(crate) async fn converse(
     writer.write_all(&requests).await?;
     if let Reply::Error(text) = replies(&mut reader, 1).await?.remove(0) {
         return Err(Silence::Refused(text));
+    }
+    if let Some(expected) = expected {
+        writer.write_all(b"INFO cluster\r\nCLUSTER MYID\r\n").await?;
+        let ids = replies(&mut reader, 2).await?;
+        if let Some(error) = ids.iter().find_map(Reply::as_error) {
+            return Err(Silence::Refused(error.to_owned()));
+        }
+        let found = Identity::new(&fields(&ids[0]), ids[1].as_str().unwrap_or_default().to_owned());
+        expected.verify(&found).map_err(|wrong| Silence::Refused(wrong.to_string()))?;
     }
     requests.clear();
     for command in commands {

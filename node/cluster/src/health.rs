@@ -7,6 +7,8 @@ use quoris_topology::NodeId;
 use quoris_topology::format::{Direction, Health, Link, Liveness, MessageCount};
 use tokio::time::Instant;
 
+use crate::probe::QuorumLoss;
+
 /// A moment on both clocks: one to measure with, one to show.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
@@ -30,6 +32,7 @@ struct Peer {
     /// Since when its pings have arrived, and ours have been answered.
     from_since_ms: Option<u64>,
     to_since_ms: Option<u64>,
+    quorum_loss: QuorumLoss,
 }
 
 /// The peers, and how often they were talked to.
@@ -102,6 +105,21 @@ impl Peers {
         }
     }
 
+    /// Whether the node answered the last ping that this node sent to it.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        self.by_id.get(&node).is_some_and(|peer| peer.to_since_ms.is_some())
+    }
+
+    /// Records in which groups the node reports that it leads without a quorum.
+    pub fn set_quorum_loss(&mut self, node: NodeId, loss: QuorumLoss, now: Moment) {
+        self.peer(node, now).quorum_loss = loss;
+    }
+
+    /// The node's last such report.
+    pub fn quorum_loss(&self, node: NodeId) -> Option<&QuorumLoss> {
+        self.by_id.get(&node).map(|peer| &peer.quorum_loss)
+    }
+
     /// Whether a node has ever answered or asked.
     pub fn was_heard(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.pong_received_ms > 0)
@@ -152,6 +170,7 @@ impl Peers {
             offset: 0,
             from_since_ms: None,
             to_since_ms: None,
+            quorum_loss: QuorumLoss::default(),
         })
     }
 }

@@ -61,6 +61,7 @@ mod migrations;
 mod options;
 mod own_address;
 mod pings;
+mod probe;
 mod proposals;
 mod removal;
 mod reports;

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::discovery::Discovery;
+use super::probe::QuorumLoss;
 use super::removal::Notice;
 use super::reports::Report;
 use super::{Cluster, Moment, Progress, versions};
@@ -62,6 +63,8 @@ struct News {
     /// How far the jobs are whose slots it sends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moves: Vec<(JobId, Progress)>,
+    #[serde(default)]
+    quorum_loss: QuorumLoss,
 }
 
 fn oldest() -> u32 {
@@ -168,6 +171,7 @@ impl Cluster {
             is_drained,
             is_followed: self.followed.is_here.get(),
             moves,
+            quorum_loss: self.quorum_loss(),
         };
         serde_json::to_vec(&news).expect("news has only strings for keys").into()
     }
@@ -192,7 +196,9 @@ impl Cluster {
             is_drained,
             is_followed,
             moves,
+            quorum_loss,
         } = news;
+        self.health.borrow_mut().set_quorum_loss(node, quorum_loss, self.now());
         self.hear_users(node, users);
         self.hear_progress(moves);
         self.hear_drained(node, is_drained);

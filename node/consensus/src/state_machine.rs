@@ -190,7 +190,11 @@ impl StateMachine {
                 state.machine.borrow_mut().apply(committed);
                 state.growth.borrow_mut().add(entry.log_id.index, payload.len());
             }
-            EntryPayload::Blank => state.machine.borrow_mut().skip(position),
+            EntryPayload::Blank => {
+                state.machine.borrow_mut().skip(position);
+                // Health probes can be all that an idle group's log consists of.
+                state.growth.borrow_mut().add(entry.log_id.index, 0);
+            }
             EntryPayload::Membership(membership) => {
                 self.audience.consists_of(&membership);
                 state.growth.borrow_mut().take_turns(&membership);

@@ -78,6 +78,10 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
         }
     }
     runner.tally.close();
+    if let Some(received) = batch.received {
+        let latency = runner.tally.last_read().saturating_duration_since(received);
+        gateway.stats.committed(batch.items.len() as u64, latency);
+    }
     gateway.tracking.end_items();
     (applying.finish(), writers)
 }

@@ -96,8 +96,11 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
 
 /// Whether the turn's batch is to be proposed now.
 fn verdict(gateway: &Gateway) -> Verdict {
-    let (turn, pending) = (gateway.turn.borrow(), gateway.pending.borrow());
+    let (mut turn, pending) = (gateway.turn.borrow_mut(), gateway.pending.borrow());
     let (joined, bytes) = (turn.shares.len(), turn.payload_bytes());
+    if joined > 0 {
+        turn.received.get_or_insert_with(Instant::now);
+    }
     let syncs = gateway.is_one_at_a_time();
     if syncs && pending.len() > 0 && bytes < LARGE {
         return Verdict::Keep;
@@ -126,6 +129,7 @@ pub(crate) fn end_batch_at(gateway: &Gateway, now_ms: u64) {
     gateway.flusher.gathering.closed(turn.shares.len());
     gateway.shard.make_room(turn.payload_bytes(), turn.items.len());
     let payload = turn.close();
+    turn.received.get_or_insert_with(Instant::now);
     turn.times = gateway.observe.traces.proposed();
     let fresh = pending.fresh();
     let tag = pending.push(std::mem::replace(&mut *turn, fresh));

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use quoris_engine::Args;
 use quoris_resp::Span;
 use quoris_topology::Node;
+use quoris_topology::health::NodeHealth;
 
 use crate::commands;
 pub use crate::commands::info::metrics::{Kind, Metric, Sample, Value, all};
@@ -19,6 +20,10 @@ const INFO: &[u8] = b"info";
 pub struct Member {
     /// 40 hex digits.
     pub id: String,
+    /// The ID of its cluster.
+    pub cluster: String,
+    /// The ID of its shard.
+    pub shard: String,
     /// `host:port`; none if it serves clients by TLS only.
     pub address: Option<String>,
 }
@@ -29,6 +34,8 @@ impl Gateway {
         let topology = self.cluster().topology();
         let member = |node: &Node| Member {
             id: node.id.to_string(),
+            cluster: self.identity.cluster.clone(),
+            shard: node.shard.to_string(),
             address: (node.port != 0).then(|| host_and_port(&node.host, node.port)),
         };
         topology.nodes().map(member).collect()
@@ -69,18 +76,44 @@ impl Gateway {
         user.rights.check((entry.number, entry.command), &request).is_ok()
     }
 
-    /// Why this node does not serve its part of the data at present, if it does not.
-    pub fn hindrance(&self) -> Option<&'static str> {
-        if self.shard.loading.is_reading() {
-            Some("it is reading its data")
+    /// This node's health for `/readyz`, from what it already knows: unlike `CLUSTER HEALTH`, this writes nothing.
+    pub fn health(&self) -> NodeHealth {
+        let health = self.cluster().raft_health();
+        let is_exempt = self.cluster().awaits_join() && !self.blocks_readiness_until_joined();
+        if is_exempt { health } else { self.with_service_state(health) }
+    }
+
+    /// Adds the conditions above Raft that keep this node from serving.
+    pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
+        let shard = &self.shard;
+        let unavailable = if shard.loading.now(shard).is_some() {
+            Some("is loading its data")
         } else if self.cluster().is_recovering() {
-            Some("it has lost state and is catching up")
-        } else if self.blocks_readiness_until_joined() {
-            Some("it has not joined its cluster")
-        } else if self.shard.status().standing.leader.is_none() {
-            Some("it knows no leader of its shard")
+            Some("has lost state and is catching up")
+        } else if self.cluster().awaits_join() {
+            Some("has not joined its cluster")
+        } else if self.cluster().is_removed() {
+            Some("was removed from its cluster")
+        } else if shard.verifying.is_wrong() {
+            Some("has diverged from the other replicas")
         } else {
             None
+        };
+        let rejects_writes = if !shard.leads() {
+            None
+        } else if !shard.is_fit() {
+            Some("is not ready to serve yet")
+        } else if self.is_held_by_client(true) {
+            Some("is paused by CLIENT PAUSE")
+        } else if shard.is_out_of_memory() {
+            Some("has reached maxmemory and cannot evict")
+        } else {
+            None
+        };
+        NodeHealth {
+            unavailable: unavailable.map(str::to_owned),
+            rejects_writes: rejects_writes.map(str::to_owned),
+            ..health
         }
     }
 

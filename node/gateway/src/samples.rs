@@ -47,6 +47,7 @@ struct Counts {
     hits: u64,
     misses: u64,
     latency: Histogram,
+    commit_latency: Histogram,
 }
 
 impl Counts {
@@ -63,12 +64,16 @@ impl Counts {
             hits: lookups.hits.get(),
             misses: lookups.misses.get(),
             latency,
+            commit_latency: stats.commit_latency.borrow().clone(),
         }
     }
 }
 
 fn take(gateway: &Gateway, before: &Counts, now: &Counts) -> Sample {
-    let latency = now.latency.since(&before.latency);
+    // Commands that waited for a commit are in both histograms. Which execution times are theirs is not
+    // known; dropping the shortest never understates a percentile.
+    let committed = now.commit_latency.since(&before.commit_latency);
+    let latency = now.latency.since(&before.latency).replace_shortest(&committed);
     let rate = |before: u64, now: u64| now.saturating_sub(before) / PERIOD.as_secs();
     Sample {
         commands_per_second: rate(before.commands, now.commands),

@@ -44,6 +44,19 @@ impl Histogram {
         Histogram { counts: counts.map(|(now, before)| now.saturating_sub(*before)).collect() }
     }
 
+    /// These samples, with as many of the shortest replaced by those of `longer` as that has.
+    #[must_use]
+    pub fn replace_shortest(mut self, longer: &Histogram) -> Histogram {
+        let mut left: u64 = longer.counts.iter().sum();
+        for count in &mut self.counts {
+            let removed = left.min(*count);
+            *count -= removed;
+            left -= removed;
+        }
+        self.add(longer);
+        self
+    }
+
     /// The duration in nanoseconds that `fraction` (0 to 1) of the samples did not exceed.
     pub fn percentile(&self, fraction: f64) -> u64 {
         let total: u64 = self.counts.iter().sum();
@@ -107,6 +120,9 @@ pub struct CommandStats {
 pub struct Stats {
     /// By the command's number in the registry.
     commands: RefCell<Vec<CommandStats>>,
+    /// For commands that went through the log: the time from their arrival until they had run, including
+    /// the wait for the commit. Measured once per batch.
+    pub(crate) commit_latency: RefCell<Histogram>,
     /// Errors by code.
     errors: RefCell<BTreeMap<String, u64>>,
     /// Commands run.
@@ -160,6 +176,13 @@ impl Stats {
         self.commands_processed.set(self.commands_processed.get() + calls);
     }
 
+    /// Records that a batch of `commands` has run, `latency` after the first of them arrived.
+    pub(crate) fn committed(&self, commands: u64, latency: Duration) {
+        if self.tracks_latency.get() {
+            self.commit_latency.borrow_mut().record(latency.as_nanos() as u64, commands);
+        }
+    }
+
     /// Counts a call that was refused before it ran.
     pub fn rejected(&self, number: u16) {
         self.commands.borrow_mut()[number as usize].rejected += 1;
@@ -211,6 +234,7 @@ impl Stats {
         let count = self.commands.borrow().len();
         *self.commands.borrow_mut() = vec![CommandStats::default(); count];
         self.errors.borrow_mut().clear();
+        self.commit_latency.take();
         for counter in [
             &self.commands_processed,
             &self.connections_received,

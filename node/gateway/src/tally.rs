@@ -61,6 +61,11 @@ impl<'a> Tally<'a> {
         time
     }
 
+    /// When the clock was last read.
+    pub(crate) fn last_read(&self) -> Instant {
+        self.since
+    }
+
     /// Shares out the time since the last call, and returns it if it is all one command's.
     pub(crate) fn close(&mut self) -> Option<Duration> {
         if self.len == 0 {

@@ -168,7 +168,7 @@ impl Gateway {
     }
 
     #[cold]
-    fn is_held_by_client(&self, is_held: bool) -> bool {
+    pub(crate) fn is_held_by_client(&self, is_held: bool) -> bool {
         match self.current_pause() {
             Pause::Off => false,
             Pause::Writes(_) => is_held,

@@ -60,6 +60,7 @@ pub mod codec;
 mod departure;
 pub mod format;
 mod functions;
+pub mod health;
 mod id;
 mod leaders;
 pub mod migration;

@@ -4,6 +4,7 @@
 mod agreement;
 mod jobs;
 mod nodes;
+mod raft;
 mod shards;
 mod slots;
 
@@ -12,7 +13,7 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 pub use self::jobs::judge_jobs;
-use crate::survey::Survey;
+use crate::{health::Group, survey::Survey};
 
 /// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -22,7 +23,7 @@ pub enum Severity {
     Advice,
     /// Everything is served, with less redundancy than meant.
     Degraded,
-    /// Some requests cannot be served.
+    /// A shard or the topology group cannot commit, or some slots have no owner.
     Broken,
 }
 
@@ -83,12 +84,23 @@ pub fn worst(findings: &[Finding]) -> Option<Severity> {
 /// Everything that is to be said about a survey, the worst first.
 pub fn judge(survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
+    findings.extend(raft::judge(survey));
     findings.extend(slots::judge(survey));
     findings.extend(shards::judge(survey));
     findings.extend(agreement::judge(survey));
     findings.extend(nodes::judge(survey));
+    if !accepts_changes(survey) {
+        findings.retain(|finding| finding.severity > Severity::Advice || finding.command.is_none());
+    }
     sort(&mut findings);
     findings
+}
+
+/// Whether every Raft group can commit. Otherwise commands that move nodes or slots would fail, and must
+/// not be recommended.
+pub fn accepts_changes(survey: &Survey) -> bool {
+    let shards = survey.view.shards.iter().map(|shard| Group::shard(survey, shard));
+    shards.chain([Group::topology(survey)]).all(|group| group.committer().is_some())
 }
 
 /// The worst first, otherwise as they were found.

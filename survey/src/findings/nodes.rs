@@ -43,13 +43,6 @@ pub fn judge(survey: &Survey) -> Vec<Finding> {
 fn judge_disk(member: &Member, report: &Report) -> Option<Finding> {
     let address = &member.address;
     let says = |field: &str, word: &str| report.general.get(field).is_some_and(|it| it == word);
-    if says("aof_last_write_status", "err") {
-        return Some(Finding::degraded(
-            format!("{address} cannot write its log"),
-            "It has stopped acknowledging and does not lead. Its disk is full or broken; the node's \
-             log has the reason. Make room, or replace the node.",
-        ));
-    }
     if says("rdb_last_bgsave_status", "err") {
         return Some(Finding::degraded(
             format!("{address} could not write its last snapshot"),
@@ -204,8 +197,7 @@ mod tests {
 
     #[test]
     fn a_node_tells_of_its_disk_and_memory() {
-        let cases: [(&[(&str, &str)], &str); 5] = [
-            (&[("aof_last_write_status", "err")], "degraded: 127.0.0.1:7001 cannot write its log"),
+        let cases: [(&[(&str, &str)], &str); 4] = [
             (
                 &[("rdb_last_bgsave_status", "err")],
                 "degraded: 127.0.0.1:7001 could not write its last snapshot",
@@ -226,7 +218,7 @@ mod tests {
         for (fields, expected) in cases {
             assert_eq!(with(fields), [expected]);
         }
-        assert!(with(&[("maxmemory", "0"), ("aof_last_write_status", "ok")]).is_empty());
+        assert!(with(&[("maxmemory", "0")]).is_empty());
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! Whether each shard has its majority, its leader and all its followers, and
-//! whether they are spread so that one loss does not take too many of them.
+//! Whether each shard has a useful number of nodes, and whether they are spread so that one loss does not take too many of them.
 
 use std::collections::BTreeMap;
 
@@ -15,56 +14,9 @@ use crate::{
 pub fn judge(survey: &Survey) -> Vec<Finding> {
     let shards = survey.view.shards.iter().enumerate();
     let mut findings: Vec<Finding> =
-        shards.clone().flat_map(|(place, shard)| judge_health(place, shard, survey)).collect();
-    findings.extend(shards.clone().filter_map(|(place, shard)| judge_size(place, shard, survey)));
+        shards.clone().filter_map(|(place, shard)| judge_size(place, shard, survey)).collect();
     findings.extend(shards.filter_map(|(place, shard)| judge_spread(place, shard, survey)));
     findings.extend(judge_leaders(survey));
-    findings
-}
-
-fn judge_health(place: usize, shard: &Shard, survey: &Survey) -> Vec<Finding> {
-    let name = format!("shard {}", letter(place));
-    let size = shard.members.len();
-    let silent: Vec<&Member> =
-        shard.members.iter().filter(|member| survey.report(&member.id).is_none()).collect();
-    let addresses: Vec<String> = silent.iter().map(|member| member.address.to_string()).collect();
-    let alive = size - silent.len();
-    let mut findings = Vec::new();
-    if alive * 2 <= size {
-        findings.push(Finding::broken(
-            format!("{name} has lost its majority: {alive} of {size} nodes answer"),
-            format!(
-                "It neither reads nor writes until more than half of its nodes are back. Start \
-                 them again, with their data directories: {}.",
-                addresses.join(", ")
-            ),
-        ));
-    } else {
-        findings.extend(addresses.iter().map(|address| {
-            Finding::degraded(
-                format!("{address} of {name} does not answer"),
-                "The others go on without it. Start it again; if it is gone for good, put an empty \
-                 node in its place.",
-            )
-            .mended_by(format_args!("replace-node {address} NEW:PORT --node {}", survey.entrance()))
-        }));
-    }
-    match shard.leader() {
-        None => findings.push(Finding::broken(
-            format!("{name} has no leader"),
-            "An election takes less than a second once more than half of the shard's nodes reach \
-             each other. If it stays so, look at the network between them.",
-        )),
-        Some(leader) if survey.report(&leader.id).is_none() => findings.push(Finding::broken(
-            format!(
-                "the leader of {name}, {}, does not answer, and no other node took over",
-                leader.address
-            ),
-            "If it was lost just now, another will lead in a second. If it stays so, this machine \
-             does not reach it while the others do, or they have no majority.",
-        )),
-        Some(_) => {}
-    }
     findings
 }
 
@@ -119,7 +71,7 @@ fn judge_leaders(survey: &Survey) -> Option<Finding> {
     // A step in the right direction: a follower on a host that leads at least two shards less.
     let steps = survey.view.shards.iter().filter_map(|shard| {
         let busy = shard.leader()?;
-        let followers = shard.members.iter().filter(|it| survey.report(&it.id).is_some());
+        let followers = shard.members.iter().filter(|it| survey.is_replicating(&it.id));
         let idle = followers.min_by_key(|member| leaders[&host(member)])?;
         let difference = leaders[&host(busy)] - leaders[&host(idle)];
         (difference >= 2).then_some((difference, busy, idle))
@@ -147,49 +99,7 @@ fn count(names: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
 #[cfg(test)]
 mod tests {
     use super::{super::texts, *};
-    use crate::{
-        survey::fixture::{survey, whole},
-        view::Role,
-    };
-
-    #[test]
-    fn a_dead_follower_costs_redundancy_only() {
-        let mut view = whole();
-        view.shards[1].members[2].id = "silent".into();
-        let findings = judge(&survey(view));
-        assert_eq!(texts(&findings), ["degraded: 127.0.0.1:7005 of shard B does not answer"]);
-        let command = "cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000";
-        assert_eq!(findings[0].command.as_deref(), Some(command));
-    }
-
-    #[test]
-    fn a_lost_majority_is_broken_and_said_once() {
-        let mut view = whole();
-        for member in &mut view.shards[0].members[1..] {
-            member.id = format!("silent {}", member.address);
-        }
-        let found = texts(&judge(&survey(view)));
-        assert_eq!(found, ["broken: shard A has lost its majority: 1 of 3 nodes answer"]);
-    }
-
-    #[test]
-    fn a_shard_without_a_leader_is_broken() {
-        let mut view = whole();
-        view.shards[0].members[0].role = Role::Follower;
-        assert_eq!(texts(&judge(&survey(view))), ["broken: shard A has no leader"]);
-    }
-
-    #[test]
-    fn a_leader_that_does_not_answer_is_broken() {
-        let mut view = whole();
-        view.shards[0].members[0].id = "silent".into();
-        let found = texts(&judge(&survey(view)));
-        assert_eq!(found.len(), 2, "{found:?}");
-        assert!(
-            found[1].starts_with("broken: the leader of shard A, 127.0.0.1:7000,"),
-            "{found:?}"
-        );
-    }
+    use crate::survey::fixture::{survey, whole};
 
     #[test]
     fn a_shard_that_lost_a_node_for_good_is_told_of() {

@@ -12,6 +12,7 @@ mod clocks;
 mod crashes;
 mod failover;
 mod followers;
+mod health;
 mod hosts;
 mod import;
 mod interop;

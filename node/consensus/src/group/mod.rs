@@ -9,6 +9,7 @@ mod handover;
 mod heartbeats;
 mod members;
 mod options;
+mod probe;
 mod proposer;
 mod rebuild;
 mod status;

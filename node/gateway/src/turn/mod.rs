@@ -22,6 +22,7 @@ use quoris_config::REQUEST_BYTES_MAX;
 use quoris_consensus::ENTRY_BYTES_MAX;
 use quoris_engine::{Args, CommandError, Prepared};
 use quoris_resp::{Limits, Parsed, RequestParser, Span, Writer, encode_command};
+use tokio::time::Instant;
 
 pub(crate) use self::pending::{Failure, Pending};
 use crate::observe::traces::Times;
@@ -107,6 +108,8 @@ pub(crate) struct Batch {
     pub(crate) shares: Vec<Share>,
     /// When it began and was proposed, if somebody wants to know.
     pub(crate) times: Option<Times>,
+    /// The end of the turn in which its first command was received.
+    pub(crate) received: Option<Instant>,
     /// The payload once it has been proposed.
     proposed: Bytes,
     /// The database that the payload has selected so far.
@@ -311,6 +314,7 @@ impl Batch {
         (self.reserved, self.budget) = (0, None);
         self.proposed = Bytes::new();
         self.times = None;
+        self.received = None;
         self.db = 0;
         self
     }

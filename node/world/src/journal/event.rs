@@ -237,7 +237,11 @@ impl fmt::Display for Event {
             Event::Started { version } => write!(f, "started, release {version}"),
             Event::Stopped { reason } => write!(f, "stopped: {reason}"),
             Event::LeaderElected { node, shard, term, leaderless_ms } => {
-                write!(f, "{node} leads shard {} in term {term}", short(*shard))?;
+                // A node outside any cluster does not know its host. Viewers name the reporting node.
+                if !node.address.starts_with(':') || node.address.starts_with("::") {
+                    write!(f, "{node} ")?;
+                }
+                write!(f, "leads shard {} in term {term}", short(*shard))?;
                 let after = |ms| write!(f, ", after {ms} ms without a leader");
                 leaderless_ms.map_or(Ok(()), after)
             }

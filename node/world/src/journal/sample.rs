@@ -64,7 +64,8 @@ sample! {
     hits_per_second,
     /// Reads per second that have not.
     misses_per_second,
-    /// Half of the commands took no longer than so many nanoseconds.
+    /// Median time from the arrival of a command to its reply, in nanoseconds. For writes this includes
+    /// the wait for the commit.
     latency_p50_ns,
     /// The same for 99 of 100.
     latency_p99_ns,

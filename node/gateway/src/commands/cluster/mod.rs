@@ -11,6 +11,7 @@ mod drain;
 mod events;
 mod failover;
 mod form;
+mod health;
 mod keys;
 mod membership;
 mod migrate;
@@ -42,7 +43,7 @@ const CLUSTER: NodeCommand = NodeCommand::container(
     SUBCOMMANDS,
 );
 
-subcommands!(SUBCOMMANDS: 51 = [
+subcommands!(SUBCOMMANDS: 52 = [
     views::SLOTS,
     views::SHARDS,
     views::NODES,
@@ -53,6 +54,7 @@ subcommands!(SUBCOMMANDS: 51 = [
     views::SLAVES,
     views::LINKS,
     views::COUNT_FAILURE_REPORTS,
+    health::HEALTH,
     events::EVENTS,
     events::SAMPLES,
     keys::KEYSLOT,
@@ -161,6 +163,8 @@ const HELP_LINES: &[&str] = &[
     "    Return key names stored by this node in a slot.",
     "GETSLOTMIGRATIONS",
     "    Return the migrations of the cluster, the newest first.",
+    "HEALTH",
+    "    Return this node's live Raft state as JSON. Sent by cluster-cli check.",
     "INFO",
     "    Return information about the cluster.",
     "INVITE <node-id> <host> <port> <bus-port> [SHARD <shard-id>|NEWSHARD] [ZONE <zone>]",

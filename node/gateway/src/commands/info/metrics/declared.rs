@@ -137,7 +137,7 @@ singles! {
     UP: gauge("redis_up", "1 if the node answers");
     INSTANCE: gauge("redis_instance_info", "What the node is, in its labels");
     LEADS: gauge("quoris_leads", "1 if the node leads its shard");
-    HAS_LEADER: gauge("quoris_has_leader", "1 if the node knows who leads its shard");
+    HAS_LEADER: gauge("quoris_has_leader", "1 if the node is, or is in contact with, a shard leader that has a quorum");
     FOLLOWER_UP: gauge("quoris_follower_up", "1 if the follower answers its leader, who says this");
     FOLLOWER_LAG: gauge("quoris_follower_lag", "Entries of the leader that its follower lacks");
     CERTIFICATE_END: gauge(

@@ -76,7 +76,7 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
     labels.push(("shard", gateway.identity.shard.as_str()));
     add(&INSTANCE, &labels, Value::Number(1.0));
     add(&LEADS, &[], Value::Number(f64::from(u8::from(facts.leads))));
-    let has_leader = facts.status.standing.leader.is_some();
+    let has_leader = gateway.cluster().raft_health().shard.has_quorum;
     add(&HAS_LEADER, &[], Value::Number(f64::from(u8::from(has_leader))));
     let state = cluster::state(&gateway.cluster(), false);
     let lines: BTreeMap<_, _> = state.lines().filter_map(|line| line.split_once(':')).collect();

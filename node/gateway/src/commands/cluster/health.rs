@@ -1,0 +1,29 @@
+//! `CLUSTER HEALTH`: this node's live Raft state; see [`quoris_topology::health`].
+
+use std::rc::Rc;
+
+use quoris_engine::{Args, Result};
+use quoris_resp::Writer;
+
+use super::{cluster, spec};
+use crate::registry::{NodeCommand, NodeCx, Outcome};
+
+/// CLUSTER HEALTH
+pub(super) const HEALTH: NodeCommand = NodeCommand::new(
+    spec("health", "7.2.0", "Returns the node's live Raft state as JSON.").differs(
+        "Not in Redis. Commits a no-op entry in each Raft group that the node leads; used by \
+         `cluster-cli check`.",
+    ),
+    health,
+);
+
+fn health(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
+    let cluster = cluster(cx)?;
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
+    Ok(Outcome::Later(Box::pin(async move {
+        let health = gateway.with_service_state(cluster.probe_health().await);
+        let json = serde_json::to_vec(&health).expect("it has no maps");
+        gateway.reply(&session, |reply| reply.bulk(&json));
+        Ok(())
+    })))
+}

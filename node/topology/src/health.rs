@@ -1,0 +1,58 @@
+//! The reply to `CLUSTER HEALTH`: one node's live Raft state, as JSON.
+//!
+//! Nodes only report these facts. The crate `quoris-survey` evaluates them, for every tool and view. Node
+//! IDs are 40 hex digits; a Raft member that the topology no longer lists has only its first 16.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+/// A node's state in its two Raft groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeHealth {
+    /// Why the node cannot serve its shard's data, whatever its role: "is loading its data".
+    pub unavailable: Option<String>,
+    /// Why the node, as leader, rejects or holds client writes although its log accepts entries.
+    pub rejects_writes: Option<String>,
+    /// The node's shard.
+    pub shard: GroupHealth,
+    /// The topology group.
+    pub topology: GroupHealth,
+    /// The peers to which this node cannot open a bus connection.
+    pub unreachable: Vec<UnreachablePeer>,
+}
+
+/// A node's state in one Raft group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupHealth {
+    /// The node's current term.
+    pub term: u64,
+    /// The node itself if it leads, or the leader it has heard from recently.
+    pub leader: Option<String>,
+    /// Whether a quorum has acknowledged that leader within the election timeout. A follower learns this
+    /// from the leader's pings, up to a second late.
+    pub has_quorum: bool,
+    /// The voters in the node's Raft configuration.
+    pub voters: Vec<String>,
+    /// Whether those differ from the voters that the topology prescribes.
+    pub is_reconfiguring: bool,
+    /// Entries that the leader has announced as committed and the node has not applied.
+    pub lag_entries: u64,
+    /// The error that stopped the group on this node.
+    pub fault: Option<String>,
+    /// Present if the node has just committed and applied a no-op entry as leader: the members that have
+    /// written it to their logs, learners and the leader included.
+    pub probe: Option<Vec<String>>,
+}
+
+/// A peer that does not answer on the bus.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnreachablePeer {
+    /// Its node ID.
+    pub id: String,
+    /// The bus address that was tried, as `host:port`.
+    pub bus: String,
+}

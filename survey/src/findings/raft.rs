@@ -1,0 +1,308 @@
+//! Whether every Raft group can commit and every replica receives its log; see [`crate::health`].
+
+use std::collections::BTreeMap;
+
+use super::Finding;
+use crate::{
+    health::{Group, local_problem},
+    naming::letter,
+    survey::Survey,
+    view::{Member, Shard},
+};
+
+/// Longer lists of nodes are abbreviated.
+const LISTED_MAX: usize = 5;
+
+const BUS_HINT: &str = "Check that the announced bus ports are open between the nodes, and that all \
+                        nodes have the same cluster secret and tls-cluster setting.";
+
+/// Evaluates the shards, the topology group and the bus.
+pub fn judge(survey: &Survey) -> Vec<Finding> {
+    let topology = Group::topology(survey);
+    let mut findings = Vec::new();
+    for (place, shard) in survey.view.shards.iter().enumerate() {
+        findings.extend(judge_shard(&format!("shard {}", letter(place)), shard, &topology, survey));
+    }
+    if let Some((_, leader)) = topology.committer() {
+        findings.extend(leader.is_reconfiguring.then(|| reconfiguring("the topology group")));
+    } else {
+        let effect = "Shards with a quorum still serve their keys, but nodes, slots, users and \
+                      functions cannot be changed.";
+        let voters: Vec<&str> = topology.voters().iter().map(String::as_str).collect();
+        findings.push(cannot_commit("the topology group", effect, &topology, &voters, survey));
+    }
+    findings.extend(judge_bus(survey));
+    findings
+}
+
+fn judge_shard(name: &str, shard: &Shard, topology: &Group<'_>, survey: &Survey) -> Vec<Finding> {
+    let group = Group::shard(survey, shard);
+    let mut findings = Vec::new();
+    if let Some((leader, state)) = group.committer() {
+        let health = survey.health(&leader.id).expect("it has reported the commit");
+        if let Some(reason) = health.unavailable.as_ref().or(health.rejects_writes.as_ref()) {
+            findings.push(Finding::broken(
+                format!("{name} accepts no writes: its leader {} {reason}", leader.address),
+                "The shard has a quorum. Writes resume as soon as that condition ends.",
+            ));
+        }
+        findings.extend(state.is_reconfiguring.then(|| reconfiguring(name)));
+    } else {
+        let mut voters: Vec<&str> = group.voters().iter().map(String::as_str).collect();
+        if voters.is_empty() {
+            voters.extend(shard.members.iter().map(|member| member.id.as_str()));
+        }
+        let effect = "Its keys can be neither read nor written.";
+        findings.push(cannot_commit(name, effect, &group, &voters, survey));
+    }
+    let members = shard.members.iter();
+    findings.extend(members.filter_map(|it| judge_member(it, name, &group, topology, survey)));
+    findings
+}
+
+/// Explains why no member of a group has proved that it can commit.
+fn cannot_commit(
+    name: &str,
+    effect: &str,
+    group: &Group<'_>,
+    voters: &[&str],
+    survey: &Survey,
+) -> Finding {
+    let is_silent = |id: &&str| survey.report(id).is_none();
+    let silent: Vec<&str> = voters.iter().copied().filter(is_silent).collect();
+    let (size, answering) = (voters.len(), voters.len() - silent.len());
+    let restart = if silent.is_empty() {
+        String::new()
+    } else {
+        let nodes = addresses(survey, &silent);
+        format!("Start these nodes again with their data directories: {nodes}. ")
+    };
+    if size > 0 && answering * 2 <= size {
+        return Finding::broken(
+            format!("{name} has lost its majority: {answering} of {size} voters answer"),
+            format!(
+                "{effect} {restart}No node can be added, removed or replaced until the quorum is back."
+            ),
+        );
+    }
+    let text = match group.leader() {
+        None if !group.is_known() => format!("no node of {name} reports its Raft state"),
+        None => format!("{name} has no leader"),
+        Some(leader) if survey.health(leader).is_none() => {
+            format!("the leader of {name}, {}, does not answer", addresses(survey, &[leader]))
+        }
+        Some(leader) => {
+            format!("the leader of {name}, {}, cannot commit", addresses(survey, &[leader]))
+        }
+    };
+    let advice = "After a failure, an election takes about twice cluster-node-timeout. If this \
+                  persists, a quorum of the voters cannot communicate or cannot write to disk.";
+    Finding::broken(text, format!("{effect} {advice} {restart}{BUS_HINT}"))
+}
+
+fn reconfiguring(name: &str) -> Finding {
+    Finding::degraded(
+        format!("the voters of {name} are not yet those that the topology prescribes"),
+        "A node votes once it is reachable and has caught up. Until then the group may tolerate fewer \
+         failures than its size suggests.",
+    )
+}
+
+/// The most fundamental problem of one replica, if it has any.
+fn judge_member(
+    member: &Member,
+    shard_name: &str,
+    shard: &Group<'_>,
+    topology: &Group<'_>,
+    survey: &Survey,
+) -> Option<Finding> {
+    let (id, address) = (&member.id, &member.address);
+    let name = format!("{address} of {shard_name}");
+    let report = match &survey.answer(id)?.report {
+        Ok(report) => report,
+        Err(error) => {
+            let text = format!("{name} does not answer");
+            if shard.replicates_to(id) {
+                let advice = "The node is running and receives the log, so check its client port, \
+                              password and TLS settings.";
+                return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
+            }
+            // Replacing a node needs a quorum in its shard and in the topology group.
+            if shard.committer().is_none() || topology.committer().is_none() {
+                let advice = "Start it again with its data directory.";
+                return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
+            }
+            let advice = "Start it again; if it is gone for good, put an empty node in its place.";
+            let command = format!("replace-node {address} NEW:PORT --node {}", survey.entrance());
+            let finding = Finding::degraded(text, format!("{advice} Error: {error}"));
+            return Some(finding.mended_by(command));
+        }
+    };
+    let health = match &report.health {
+        Ok(health) => health,
+        Err(error) => {
+            return Some(Finding::degraded(
+                format!("{name} does not report its Raft state"),
+                format!(
+                    "The node must support CLUSTER HEALTH, and the user must be allowed to run it. \
+                     Error: {error}"
+                ),
+            ));
+        }
+    };
+    if let Some(problem) = local_problem(health) {
+        return Some(Finding::degraded(
+            format!("{name} {problem}"),
+            "It cannot take over from its leader meanwhile. If this persists, see the node's log.",
+        ));
+    }
+    let misses = |group: &Group<'_>| group.committer().is_some() && !group.replicates_to(id);
+    let log = match (misses(shard), misses(topology)) {
+        (true, true) => "the logs of its shard and of the topology group",
+        (true, false) => "the log of its shard",
+        (false, true) => "the log of the topology group",
+        (false, false) => return None,
+    };
+    Some(Finding::degraded(
+        format!("{name} is not replicating {log}"),
+        format!(
+            "It did not acknowledge a new entry in time, so it does not count as a copy of recent \
+             writes. A node that was just started or added catches up by itself. {BUS_HINT}"
+        ),
+    ))
+}
+
+/// Bus connections that fail between running nodes. A node that is down is reported only once, as such.
+fn judge_bus(survey: &Survey) -> Vec<Finding> {
+    let mut sources_by_target: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for member in survey.view.members() {
+        let peers = survey.health(&member.id).into_iter().flat_map(|health| &health.unreachable);
+        for peer in peers.filter(|peer| survey.report(&peer.id).is_some()) {
+            sources_by_target.entry(&peer.bus).or_default().push(&member.id);
+        }
+    }
+    let mut targets_by_sources: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
+    for (target, sources) in sources_by_target {
+        targets_by_sources.entry(sources).or_default().push(target);
+    }
+    let finding = |(sources, targets): (Vec<&str>, Vec<&str>)| {
+        let (sources, targets) = (addresses(survey, &sources), targets.join(", "));
+        Finding::degraded(
+            format!("the cluster bus at {targets} is unreachable from {sources}"),
+            format!("Elections and topology changes need connections both ways. {BUS_HINT}"),
+        )
+    };
+    targets_by_sources.into_iter().map(finding).collect()
+}
+
+/// The client addresses of some nodes, as a list for people.
+fn addresses(survey: &Survey, ids: &[&str]) -> String {
+    let address = |id: &&str| match survey.answer(id) {
+        Some(answer) => answer.member.address.to_string(),
+        None => format!("the removed node {id}"),
+    };
+    let listed = ids.iter().take(LISTED_MAX).map(address).collect::<Vec<_>>().join(", ");
+    match ids.len().saturating_sub(LISTED_MAX) {
+        0 => listed,
+        more => format!("{listed} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::texts, *};
+    use crate::{
+        health::{NodeHealth, UnreachablePeer},
+        survey::fixture::{survey, whole},
+        view::Role,
+    };
+
+    fn health(survey: &mut Survey, node: usize) -> &mut NodeHealth {
+        let report = survey.answers[node].report.as_mut().expect("it answered");
+        report.health.as_mut().expect("it reported its state")
+    }
+
+    /// The findings after a change to the state of one node. Node 0 leads shard A and the topology.
+    fn after(node: usize, change: impl FnOnce(&mut NodeHealth)) -> Vec<String> {
+        let mut survey = survey(whole());
+        change(health(&mut survey, node));
+        texts(&judge(&survey))
+    }
+
+    #[test]
+    fn a_dead_follower_can_be_replaced() {
+        let mut view = whole();
+        view.shards[1].members[2].id = "silent".into();
+        let findings = judge(&survey(view));
+        assert_eq!(texts(&findings), ["degraded: 127.0.0.1:7005 of shard B does not answer"]);
+        let command = "cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000";
+        assert_eq!(findings[0].command.as_deref(), Some(command));
+    }
+
+    #[test]
+    fn without_a_topology_quorum_no_command_is_recommended() {
+        let mut view = whole();
+        view.shards[0].members[1].id = "silent 1".into();
+        view.shards[0].members[2].id = "silent 2".into();
+        view.shards[1].members[2].id = "silent 5".into();
+        let findings = super::super::judge(&survey(view));
+        let lost = "has lost its majority: 1 of 3 voters answer";
+        let expected = ["shard A", "the topology group"].map(|it| format!("broken: {it} {lost}"));
+        assert_eq!(texts(&findings)[..2], expected);
+        assert!(findings[1].explanation.contains("127.0.0.1:7001, 127.0.0.1:7002."));
+        assert!(findings.iter().all(|finding| finding.command.is_none()), "{findings:?}");
+    }
+
+    #[test]
+    fn a_leader_must_prove_that_it_commits() {
+        let found = after(3, |it| it.shard.probe = None);
+        assert_eq!(found, ["broken: the leader of shard B, 127.0.0.1:7003, cannot commit"]);
+        let found = after(3, |it| it.rejects_writes = Some("is full".into()));
+        assert_eq!(found, ["broken: shard B accepts no writes: its leader 127.0.0.1:7003 is full"]);
+        let mut view = whole();
+        view.shards[1].members[0].role = Role::Follower;
+        assert_eq!(texts(&judge(&survey(view))), ["broken: shard B has no leader"]);
+        let mut view = whole();
+        view.shards[1].members[0].id = "silent".into();
+        let found = texts(&judge(&survey(view)));
+        assert_eq!(found[0], "broken: the leader of shard B, 127.0.0.1:7003, does not answer");
+    }
+
+    #[test]
+    fn a_leader_of_an_old_term_is_a_follower_that_does_not_replicate() {
+        let mut survey = survey(whole());
+        let ids: Vec<String> = survey.view.members().map(|member| member.id.clone()).collect();
+        health(&mut survey, 3).shard.probe = None;
+        let successor = &mut health(&mut survey, 4).shard;
+        (successor.term, successor.leader) = (9, Some(ids[4].clone()));
+        successor.probe = Some(ids[4..].to_vec());
+        let reports = survey.answers.into_iter().map(|it| (it.member.id, it.report)).collect();
+        let survey = Survey::of(&ids[3], reports);
+        assert_eq!(survey.view.shards[1].leader().map(|it| &it.id), Some(&ids[4]));
+        let expected =
+            "degraded: 127.0.0.1:7003 of shard B is not replicating the log of its shard";
+        assert_eq!(texts(&judge(&survey)), [expected]);
+    }
+
+    #[test]
+    fn every_replica_must_receive_both_logs_and_be_able_to_serve() {
+        let found = after(0, |it| drop(it.topology.probe.as_mut().and_then(Vec::pop)));
+        let node = "degraded: 127.0.0.1:7005 of shard B";
+        assert_eq!(found, [format!("{node} is not replicating the log of the topology group")]);
+        let found = after(5, |it| it.unavailable = Some("is loading its data".into()));
+        assert_eq!(found, [format!("{node} is loading its data")]);
+        let found = after(5, |it| it.topology.fault = Some("disk full".into()));
+        assert_eq!(found, [format!("{node} cannot write its log: disk full")]);
+        assert_eq!(after(3, |it| it.shard.is_reconfiguring = true).len(), 1);
+    }
+
+    #[test]
+    fn a_one_way_partition_is_named() {
+        let peer = UnreachablePeer { id: format!("{:040}", 7000), bus: "h:17000".into() };
+        let found = after(4, |it| it.unreachable.push(peer));
+        assert_eq!(
+            found,
+            ["degraded: the cluster bus at h:17000 is unreachable from 127.0.0.1:7004"]
+        );
+    }
+}

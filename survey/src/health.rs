@@ -1,0 +1,129 @@
+//! What "healthy" means, evaluated from the nodes' live Raft state.
+//!
+//! A cluster is healthy if a write would commit now on every shard and in the topology group, and every
+//! replica is receiving the log. The evidence is a no-op entry that each leader commits when it is asked
+//! for `CLUSTER HEALTH`. A leader of an old term or without a quorum cannot produce it, and neither can
+//! the leader recorded in the topology, which is only a routing hint.
+//!
+//! [`Group`] evaluates one Raft group for a whole cluster. [`readiness`] evaluates one node for `/readyz`.
+
+pub use quoris_topology::health::{GroupHealth, NodeHealth, UnreachablePeer};
+
+use crate::{
+    survey::Survey,
+    table::grouped,
+    view::{Member, Shard},
+};
+
+/// A replica that has more committed entries than this left to apply is not ready.
+const LAG_ENTRIES_MAX: u64 = 1000;
+
+/// One Raft group, as its members have reported it.
+pub struct Group<'a> {
+    reports: Vec<(&'a Member, &'a GroupHealth)>,
+}
+
+impl<'a> Group<'a> {
+    /// The group of a shard.
+    pub fn shard(survey: &'a Survey, shard: &'a Shard) -> Self {
+        let report = |member: &'a Member| Some((member, &survey.health(&member.id)?.shard));
+        Self { reports: shard.members.iter().filter_map(report).collect() }
+    }
+
+    /// The topology group, of which every node is a voter or a learner.
+    pub fn topology(survey: &'a Survey) -> Self {
+        let report = |member: &'a Member| Some((member, &survey.health(&member.id)?.topology));
+        Self { reports: survey.view.members().filter_map(report).collect() }
+    }
+
+    /// Whether any member has reported its state.
+    pub fn is_known(&self) -> bool {
+        !self.reports.is_empty()
+    }
+
+    /// The leader that has just committed an entry, and its report.
+    pub fn committer(&self) -> Option<(&'a Member, &'a GroupHealth)> {
+        let committers = self.reports.iter().filter(|(_, state)| state.probe.is_some());
+        committers.max_by_key(|(_, state)| state.term).copied()
+    }
+
+    /// The ID of the leader in the highest term that has one. It may lack a quorum.
+    pub fn leader(&self) -> Option<&'a str> {
+        let led = self.reports.iter().filter(|(_, state)| state.leader.is_some());
+        led.max_by_key(|(_, state)| state.term)?.1.leader.as_deref()
+    }
+
+    /// Whether the member has received the entry that was just committed.
+    pub fn replicates_to(&self, id: &str) -> bool {
+        let members = self.committer().and_then(|(_, state)| state.probe.as_ref());
+        members.is_some_and(|members| members.iter().any(|member| member == id))
+    }
+
+    /// The IDs of the voters, according to the leader or else the most advanced member.
+    pub fn voters(&self) -> &'a [String] {
+        let newest = self.reports.iter().max_by_key(|(member, state)| {
+            (state.probe.is_some(), state.term, state.leader.as_ref() == Some(&member.id))
+        });
+        newest.map_or(&[], |(_, state)| &state.voters)
+    }
+}
+
+/// What keeps a node from working as a replica, whatever the state of its peers. Completes a sentence
+/// that starts with the node's name.
+pub fn local_problem(health: &NodeHealth) -> Option<String> {
+    if let Some(fault) = health.shard.fault.as_ref().or(health.topology.fault.as_ref()) {
+        return Some(format!("cannot write its log: {fault}"));
+    }
+    health.unavailable.clone()
+}
+
+/// Whether the node with this ID is ready: it has no [`local_problem`], has caught up and votes in its shard, and follows
+/// or is a leader with a quorum there and, if `with_topology`, in the topology group.
+///
+/// # Errors
+/// The first unmet condition, as in [`local_problem`].
+pub fn readiness(id: &str, health: &NodeHealth, with_topology: bool) -> Result<(), String> {
+    if let Some(problem) = local_problem(health) {
+        return Err(problem);
+    }
+    let topology = with_topology.then_some(("the topology group", &health.topology));
+    for (name, group) in [("its shard", &health.shard)].into_iter().chain(topology) {
+        if group.leader.is_none() {
+            return Err(format!("has no contact with a leader of {name}"));
+        }
+        if !group.has_quorum {
+            return Err(format!("has no quorum in {name}"));
+        }
+    }
+    if health.shard.lag_entries > LAG_ENTRIES_MAX {
+        return Err(format!("is {} entries behind", grouped(health.shard.lag_entries)));
+    }
+    if !health.shard.voters.iter().any(|voter| voter == id) {
+        return Err("is not a voter of its shard yet".into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::survey::fixture::{survey, whole};
+
+    #[test]
+    fn readiness_names_the_first_unmet_condition() {
+        let survey = survey(whole());
+        let id = &survey.answers[1].member.id;
+        let ready = |with_topology, change: fn(&mut NodeHealth)| {
+            let mut health = survey.health(id).expect("it answered").clone();
+            change(&mut health);
+            readiness(id, &health, with_topology).err().unwrap_or_default()
+        };
+        assert_eq!(ready(true, |_| {}), "");
+        assert!(ready(true, |it| it.shard.leader = None).contains("no contact"));
+        assert_eq!(ready(true, |it| it.shard.has_quorum = false), "has no quorum in its shard");
+        assert!(ready(true, |it| it.shard.voters.clear()).contains("not a voter"));
+        assert!(ready(true, |it| it.shard.lag_entries = 5000).contains("5,000 entries behind"));
+        assert!(ready(true, |it| it.topology.has_quorum = false).contains("topology group"));
+        assert_eq!(ready(false, |it| it.topology.has_quorum = false), "");
+    }
+}

@@ -1,0 +1,456 @@
+//! Health reporting: no tool or view calls a cluster healthy unless every shard and the topology group can
+//! commit and every replica is receiving the log.
+//!
+//! `SEEDS` and `FROM` in the environment choose the seeds of the generative test.
+
+use std::io;
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quoris_engine::Rng;
+use quoris_resp::Reply;
+use quoris_tests::cluster::Cluster;
+use quoris_tests::node::Node;
+use quoris_tests::ports::free_port;
+use quoris_tests::tool::{Ended, cli};
+use quoris_tests::wire::{Wire, ask, say, text};
+use quoris_tests::{http, wait};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+const TIMEOUT: [&str; 2] = ["--cluster-node-timeout", "2000"];
+
+/// Forwards a loopback port to another address, unless it is blocked.
+struct Proxy {
+    port: u16,
+    /// The open connections; `None` while blocked.
+    open: Arc<Mutex<Option<Vec<TcpStream>>>>,
+    is_dropped: Arc<AtomicBool>,
+}
+
+impl Proxy {
+    fn start(port: u16, target: SocketAddr) -> Proxy {
+        let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
+        let open = Arc::new(Mutex::new(Some(Vec::new())));
+        let proxy = Proxy { port, open: Arc::clone(&open), is_dropped: Arc::default() };
+        let is_dropped = Arc::clone(&proxy.is_dropped);
+        let forward = move |client: TcpStream| -> io::Result<()> {
+            let mut open = open.lock().expect("no panic while held");
+            let Some(open) = open.as_mut() else { return Ok(()) };
+            let server = TcpStream::connect(target)?;
+            for (from, to) in [(&client, &server), (&server, &client)] {
+                to.set_nodelay(true)?;
+                let (mut from, mut to) = (from.try_clone()?, to.try_clone()?);
+                std::thread::spawn(move || {
+                    let _ = io::copy(&mut from, &mut to);
+                    let _ = to.shutdown(Shutdown::Both);
+                });
+            }
+            open.push(client);
+            Ok(())
+        };
+        std::thread::spawn(move || {
+            let clients = listener.incoming().flatten();
+            for client in clients.take_while(|_| !is_dropped.load(Ordering::Relaxed)) {
+                // If the target is down, the client sees its connection close.
+                let _ = forward(client);
+            }
+        });
+        proxy
+    }
+
+    fn set_blocked(&self, is_blocked: bool) {
+        let mut open = self.open.lock().expect("no panic while held");
+        if is_blocked {
+            for connection in open.take().into_iter().flatten() {
+                let _ = connection.shutdown(Shutdown::Both);
+            }
+        } else {
+            open.get_or_insert_default();
+        }
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        self.set_blocked(true);
+        self.is_dropped.store(true, Ordering::Relaxed);
+        // Wakes the accepting thread.
+        let _ = TcpStream::connect(("127.0.0.1", self.port));
+    }
+}
+
+/// Starts a node with further arguments, and returns its admin port too.
+fn start_with_admin(arguments: &[&str]) -> (Node, u16) {
+    let admin = free_port();
+    let admin_port = ["--admin-port", &admin.to_string()];
+    (Node::start(&[&TIMEOUT[..], &admin_port, arguments].concat()), admin)
+}
+
+fn tool(command: &str, node: &Node) -> Ended {
+    cli(&[command, &node.address().to_string()])
+}
+
+/// Runs a command of the tool with the addresses of all these nodes.
+fn tool_on_all(command: &[&str], nodes: &[Node]) -> Ended {
+    let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
+    let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
+    cli(&[command, &addresses].concat())
+}
+
+fn wait_until_healthy(node: &Node) {
+    let healthy = wait::found(|| (tool("check", node).code == Some(0)).then_some(()));
+    assert!(healthy.is_some(), "{:#?}", tool("doctor", node));
+}
+
+fn dashboard(admin: u16, path: &str, request: &Value) -> Value {
+    let (_, login) = http::ask(admin, "login", "", &json!({}));
+    let session = login["session"].as_str().expect("no password is needed");
+    http::ask(admin, path, &format!("Quoris-Session: {session}\r\n"), request).1
+}
+
+fn wait_for_readiness(admin: u16, path: &str, status: u16) {
+    let expected = format!("HTTP/1.1 {status}");
+    let found = wait::found(|| http::get(admin, path, "").starts_with(&expected).then_some(()));
+    assert!(found.is_some(), "{}", http::get(admin, path, ""));
+}
+
+fn signal(node: &Node, signal: &str) {
+    let pid = node.pid().expect("it is running").to_string();
+    assert!(Command::new("kill").args([signal, &pid]).status().expect("kill runs").success());
+}
+
+/// Restarts a node with these arguments and a secret that its cluster does not know.
+fn restart_with_wrong_secret(node: &mut Node, arguments: &[&str]) {
+    let file = node.dir().join("secret");
+    std::fs::write(&file, "not-the-secret-of-this-cluster\n").expect("it can be written");
+    let secret = ["--cluster-secret-file", file.to_str().expect("the path is UTF-8")];
+    restart_with(node, &[arguments, &secret].concat());
+}
+
+fn restart_with(node: &mut Node, arguments: &[&str]) {
+    node.kill();
+    node.set_arguments(arguments);
+    node.restart();
+}
+
+#[test]
+fn create_fails_and_all_views_report_a_firewalled_bus() {
+    let closed = [(); 3].map(|()| free_port().to_string());
+    let start = |port: &String| start_with_admin(&["--cluster-announce-bus-port", port]);
+    let (nodes, admins): (Vec<Node>, Vec<u16>) = closed.iter().map(start).unzip();
+    // A slow machine can time out before the nodes have restarted as members; `create` can be rerun.
+    wait::until("create names the unreachable bus addresses", || {
+        let create = tool_on_all(&["create", "--yes", "--timeout", "3"], &nodes);
+        assert_ne!(create.code, Some(0), "{create:#?}");
+        closed.iter().all(|port| create.stderr.contains(&format!("127.0.0.1:{port}"))).then_some(())
+    });
+    for (node, admin) in nodes.iter().zip(&admins) {
+        let check = tool("check", node);
+        assert!(matches!(check.code, Some(1 | 6)), "{check:#?}");
+        assert!(!tool("status", node).stdout.contains("healthy"));
+        assert_ne!(dashboard(*admin, "survey", &json!({}))["state"], "ok");
+    }
+    assert!(!tool_on_all(&["top", "--once"], &nodes[..1]).success().contains("healthy"));
+    wait_for_readiness(admins[1], "/readyz", 503);
+}
+
+#[test]
+fn a_follower_with_another_secret_is_not_replicating() {
+    let mut cluster = Cluster::start(1, 3, &TIMEOUT);
+    let leader = cluster.leaders()[0];
+    let follower = (leader + 1) % 3;
+    let admin = free_port();
+    let arguments = [TIMEOUT[0], TIMEOUT[1], "--admin-port", &admin.to_string()];
+    restart_with_wrong_secret(&mut cluster.nodes[follower], &arguments);
+    let expected = format!("degraded: {} of shard A", cluster.nodes[follower].address());
+    for node in &cluster.nodes {
+        wait::until("check names the follower", || {
+            let check = tool("check", node);
+            assert_ne!(check.code, Some(0), "{check:#?}");
+            (check.code == Some(6) && check.stdout.contains(&expected)).then_some(())
+        });
+    }
+    assert!(http::get(admin, "/readyz", "").starts_with("HTTP/1.1 503"));
+    restart_with(&mut cluster.nodes[follower], &arguments);
+    wait_until_healthy(&cluster.nodes[leader]);
+    wait_for_readiness(admin, "/readyz", 200);
+}
+
+#[test]
+fn doctor_names_the_nodes_that_restore_the_topology_quorum() {
+    let (nodes, admins): (Vec<Node>, Vec<u16>) = (0..9).map(|_| start_with_admin(&[])).unzip();
+    let mut cluster = Cluster::form(3, nodes);
+    // Three of the five voters of the topology group, one in each shard.
+    let killed = cluster.leaders();
+    for leader in &killed {
+        cluster.nodes[*leader].kill();
+    }
+    let survivor = (0..9).find(|node| !killed.contains(node)).expect("six are left");
+    wait::until("the shards have new leaders", || (cluster.leaders().len() == 3).then_some(()));
+    let doctor = tool_on_all(&["doctor", "--json"], &cluster.nodes[survivor..=survivor]);
+    assert_eq!(doctor.code, Some(1), "{doctor:#?}");
+    assert!(!doctor.stdout.contains("replace-node"), "{doctor:#?}");
+    let report: Value = serde_json::from_str(&doctor.stdout).expect("JSON");
+    let mut findings = report["findings"].as_array().expect("a list").iter().map(Value::to_string);
+    let advice = findings.find(|it| it.contains("the topology group has lost its majority"));
+    let advice = advice.unwrap_or_else(|| panic!("{doctor:#?}"));
+    wait_for_readiness(admins[survivor], "/readyz", 503);
+    wait_for_readiness(admins[survivor], "/readyz?exclude=topology", 200);
+    for node in cluster.nodes.iter_mut().filter(|node| advice.contains(&node.address().to_string()))
+    {
+        node.restart();
+    }
+    wait_until_healthy(&cluster.nodes[survivor]);
+}
+
+#[test]
+fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
+    let backup = TempDir::new().expect("a temporary directory");
+    let backup = backup.path().to_str().expect("the path is UTF-8");
+    let source = Node::start(&[]);
+    for key in 0..100 {
+        say(source.address(), &format!("SET key{key} value"));
+    }
+    cli(&["backup", backup, &source.address().to_string()]).success();
+
+    let (nodes, admins): (Vec<Node>, Vec<u16>) = (0..3).map(|_| start_with_admin(&[])).unzip();
+    let (mut ours, theirs) = (Cluster::form(1, nodes), Cluster::start(1, 3, &TIMEOUT));
+    let epoch = |cluster: &Cluster| {
+        let status = tool_on_all(&["status", "--json"], &cluster.nodes[..1]).success();
+        serde_json::from_str::<Value>(&status).expect("JSON")["epoch"].as_u64()
+    };
+    wait::until("the other cluster has the higher epoch", || {
+        let follower = (theirs.leader_of("key") + 1) % 3;
+        tool_on_all(&["failover", "--yes"], &theirs.nodes[follower..=follower]);
+        (epoch(&theirs) > epoch(&ours)).then_some(())
+    });
+    let leader = ours.leader_of("key");
+    let dead = (leader + 1) % 3;
+    ours.nodes[dead].kill();
+    let stranger = theirs.nodes[theirs.leader_of("key")].address();
+    let _reuse = Proxy::start(ours.nodes[dead].address().port(), stranger);
+    let seed = ours.nodes[leader].address();
+
+    cli(&["restore", backup, &seed.to_string()]).success();
+    assert_eq!(say(seed, "DBSIZE"), "100");
+    let doctor = tool("doctor", &ours.nodes[leader]);
+    assert_eq!(doctor.code, Some(6), "{doctor:#?}");
+    let words: Vec<&str> = doctor.stdout.split_whitespace().collect();
+    assert!(words.join(" ").contains("has cluster ID"), "{doctor:#?}");
+    let set = cli(&["config", "set", "timeout", "77", "--yes", "--node", &seed.to_string()]);
+    assert_eq!(set.code, Some(3), "{set:#?}");
+    let request = json!({ "nodes": ["*"], "commands": [["CONFIG", "SET", "timeout", "77"]] });
+    assert!(dashboard(admins[leader], "run", &request).to_string().contains("has cluster ID"));
+    let operate = tool_on_all(&["operate", "--once"], &ours.nodes);
+    assert!(operate.stderr.contains("belong to different clusters"), "{operate:#?}");
+    assert_eq!(operate.code, Some(5));
+
+    assert_eq!(say(theirs.nodes[theirs.leader_of("key")].address(), "DBSIZE"), "0");
+    let timeout = ask(stranger, "CONFIG GET timeout").expect("it answers");
+    assert_eq!(text(&timeout.as_slice().expect("a name and a value")[1]), "0");
+}
+
+#[test]
+fn operate_fails_on_a_cluster_that_is_down() {
+    let mut cluster = Cluster::start(1, 3, &TIMEOUT);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    // No node knows the new bus address of any other.
+    for node in &mut cluster.nodes {
+        restart_with(node, &[TIMEOUT[0], TIMEOUT[1], "--cluster-port", &free_port().to_string()]);
+    }
+    let operate = tool_on_all(&["operate", "--once"], &cluster.nodes);
+    assert_eq!(operate.code, Some(1), "{operate:#?}");
+    assert!(operate.stderr.contains("shard A has no leader"), "{operate:#?}");
+}
+
+#[test]
+fn a_leader_that_rejects_writes_is_not_healthy() {
+    let node = Node::start(&[]);
+    for (fault, cure, reason) in [
+        ("CLIENT PAUSE 600000 WRITE", "CLIENT UNPAUSE", "CLIENT PAUSE"),
+        ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "maxmemory"),
+    ] {
+        wait_until_healthy(&node);
+        assert_eq!(say(node.address(), "SET key value"), "OK");
+        assert_eq!(say(node.address(), fault), "OK");
+        wait::until("check reports it", || {
+            let check = tool("check", &node);
+            (check.code == Some(1) && check.stdout.contains(reason)).then_some(())
+        });
+        assert_eq!(say(node.address(), cure), "OK");
+    }
+}
+
+#[test]
+fn events_name_no_address_without_a_host() {
+    let node = Node::start(&[]);
+    let event = wait::until("the election is recorded", || {
+        let events = ask(node.address(), "CLUSTER EVENTS").ok()?;
+        let fields = events.as_slice()?.iter().filter_map(Reply::as_slice).flatten();
+        fields.map(text).find(|field| field.contains("leads shard"))
+    });
+    assert!(event.starts_with("leads shard "), "{event}");
+}
+
+#[test]
+fn sampled_latency_includes_the_wait_for_the_commit() {
+    const STALL: Duration = Duration::from_millis(200);
+    const WRITES: usize = 100;
+    let cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "5000"]);
+    let leader = &cluster.nodes[cluster.leader_of("key")];
+    let followers = || cluster.nodes.iter().filter(|node| node.pid() != leader.pid());
+    let mut client = Wire::connect(leader.address()).expect("it listens");
+    wait::until("a sample shows the stall", || {
+        followers().for_each(|node| signal(node, "-STOP"));
+        client.send(&b"SET key value\r\n".repeat(WRITES)).expect("it reads");
+        std::thread::sleep(STALL);
+        followers().for_each(|node| signal(node, "-CONT"));
+        for _ in 0..WRITES {
+            client.reply().expect("it answers");
+        }
+        let samples = client.call(&["CLUSTER", "SAMPLES"]).ok()?;
+        let fields = samples.as_slice()?.iter().filter_map(Reply::as_slice).flatten();
+        let samples = fields.filter_map(|field| serde_json::from_str::<Value>(&text(field)).ok());
+        let p99 = samples.filter_map(|sample| sample["latency_p99_ns"].as_u64()).max()?;
+        (Duration::from_nanos(p99) >= STALL / 2).then_some(())
+    });
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Kill,
+    Suspend,
+    WrongSecret,
+    /// Peers cannot connect to the node, which can still connect to them.
+    BlockInboundBus,
+    /// The node is back before `check` runs, and may or may not have caught up.
+    Restart,
+}
+
+/// Two shards of three nodes, whose bus ports are behind proxies.
+struct FaultyCluster {
+    cluster: Cluster,
+    proxies: Vec<Proxy>,
+    /// Makes values and user names unique.
+    writes: u32,
+}
+
+impl FaultyCluster {
+    /// One key in each shard.
+    const KEYS: [&str; 2] = ["a", "b"];
+
+    fn start() -> Self {
+        let start = |_| {
+            let mut node = Node::prepare(&[], &[]);
+            let proxy = Proxy::start(free_port(), ([127, 0, 0, 1], node.bus_port()).into());
+            restart_with(&mut node, &Self::arguments(&proxy.port.to_string()));
+            (node, proxy)
+        };
+        let (nodes, proxies) = (0..6).map(start).unzip();
+        FaultyCluster { cluster: Cluster::form(2, nodes), proxies, writes: 0 }
+    }
+
+    fn arguments(bus_port: &str) -> [&str; 4] {
+        ["--cluster-node-timeout", "1000", "--cluster-announce-bus-port", bus_port]
+    }
+
+    fn set_fault(&mut self, index: usize, fault: Fault, is_on: bool) {
+        let (node, proxy) = (&mut self.cluster.nodes[index], &self.proxies[index]);
+        let bus_port = proxy.port.to_string();
+        let arguments = Self::arguments(&bus_port);
+        match (fault, is_on) {
+            (Fault::Kill, true) => node.kill(),
+            (Fault::Suspend, _) => signal(node, if is_on { "-STOP" } else { "-CONT" }),
+            (Fault::WrongSecret, true) => restart_with_wrong_secret(node, &arguments),
+            (Fault::BlockInboundBus, _) => proxy.set_blocked(is_on),
+            (Fault::Restart, true) | (Fault::Kill | Fault::WrongSecret, false) => {
+                restart_with(node, &arguments);
+            }
+            (Fault::Restart, false) => {}
+        }
+    }
+
+    /// Writes a new value to each shard, through whichever of these nodes accepts it.
+    fn write_to_every_shard(&mut self, nodes: &[usize]) -> String {
+        self.writes += 1;
+        let value = format!("v{}", self.writes);
+        for key in Self::KEYS {
+            self.commit(nodes, &format!("SET {key} {value}"));
+        }
+        value
+    }
+
+    fn commit(&self, nodes: &[usize], command: &str) {
+        let accepts = |node: &&usize| {
+            let reply = ask(self.cluster.nodes[**node].address(), command);
+            reply.is_ok_and(|reply| text(&reply) == "OK")
+        };
+        wait::until(&format!("{command} commits"), || nodes.iter().find(accepts));
+    }
+
+    /// The ground truth for "healthy", established without any health report. Users are stored in the
+    /// topology, so creating one is a topology change.
+    fn assert_healthy(&mut self) {
+        let all: Vec<usize> = (0..self.cluster.nodes.len()).collect();
+        let value = self.write_to_every_shard(&all);
+        self.commit(&all, &format!("ACL SETUSER {value}"));
+        for node in &self.cluster.nodes {
+            wait::until("every replica has the write and the user", || {
+                let mut wire = Wire::connect(node.address()).ok()?;
+                wire.call(&["READONLY"]).ok()?;
+                let mut has = |key| wire.call(&["GET", key]).is_ok_and(|it| text(&it) == value);
+                let has_write = Self::KEYS.into_iter().any(&mut has);
+                let user = wire.call(&["ACL", "GETUSER", &value]).ok()?;
+                (has_write && user.as_slice().is_some()).then_some(())
+            });
+        }
+    }
+}
+
+#[test]
+fn check_agrees_with_ground_truth_under_random_faults() {
+    use Fault::{BlockInboundBus, Kill, Restart, Suspend, WrongSecret};
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
+    // The default seeds include every kind of fault.
+    let first: u64 = number("FROM").unwrap_or(7);
+    let mut subject = FaultyCluster::start();
+    for seed in first..first + number("SEEDS").unwrap_or(6) {
+        let mut rng = Rng::new(seed);
+        let mut intact: Vec<usize> = (0..6).collect();
+        let mut faults = Vec::new();
+        for _ in 0..[1, 1, 2, 3][rng.below(4)] {
+            let fault = [Kill, Suspend, WrongSecret, BlockInboundBus, Restart][rng.below(5)];
+            faults.push((intact.swap_remove(rng.below(intact.len())), fault));
+        }
+        eprintln!("seed {seed}: {faults:?}");
+        for (node, fault) in &faults {
+            subject.set_fault(*node, *fault, true);
+        }
+        let answering = faults.iter().filter(|(_, fault)| !matches!(fault, Kill | Suspend));
+        intact.extend(answering.map(|(node, _)| *node));
+        let asked = intact[rng.below(intact.len())];
+        let check = tool("check", &subject.cluster.nodes[asked]);
+        match check.code {
+            Some(0) => {
+                // Every other fault cuts a replica off; no need to wait for the ground truth to time out.
+                assert!(
+                    faults.iter().all(|(_, fault)| *fault == Restart),
+                    "seed {seed}: {check:#?}"
+                );
+                subject.assert_healthy();
+            }
+            // Degraded promises that every slot is served.
+            Some(6) => drop(subject.write_to_every_shard(&intact)),
+            code => assert!(matches!(code, Some(1 | 3)), "seed {seed}: {check:#?}"),
+        }
+        for (node, fault) in faults {
+            subject.set_fault(node, fault, false);
+        }
+        wait_until_healthy(&subject.cluster.nodes[asked]);
+        subject.assert_healthy();
+    }
+}
