@@ -14,7 +14,18 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 
 /// What a node keeps in its data directory, apart from the directories of further nodes.
-const DATA: [&str; 7] = ["node.id", "lock", "formation", "aof", "meta", "snapshots", "journal"];
+const DATA: [&str; 10] = [
+    "node.id",
+    "lock",
+    "formation",
+    "aof",
+    "meta",
+    "snapshots",
+    "journal",
+    "lost-writes",
+    "shard.watermark",
+    "topology.watermark",
+];
 
 /// Removes group and world access from the node's data, archive and log file. Failures are logged.
 pub(crate) fn restrict_existing(config: &Config) {
