@@ -206,7 +206,7 @@ fn a_merged_key_is_deleted_only_when_all_its_origins_are_gone() {
 fn export_follows_topology_changes() {
     for seed in seeds() {
         let (mut ours, old) =
-            (Cluster::start(1, 2, &STEADY), OldCluster::start(Product::Redis8, 3));
+            (Cluster::start(1, 3, &STEADY), OldCluster::start(Product::Redis8, 3));
         let (seed_node, mut writes) = (ours.nodes[0].address(), Writes::new(seed));
         // A Redis cluster has one database.
         writes.without = &["DB 2"];
@@ -220,7 +220,7 @@ fn export_follows_topology_changes() {
             match changes.swap_remove(rng.below(changes.len())) {
                 "shard" => add_shard(&mut ours, "a"),
                 "leader" => {
-                    let follower = (0..2).find(|node| !ours.leaders().contains(node)).unwrap();
+                    let follower = (0..3).find(|node| !ours.leaders().contains(node)).unwrap();
                     cli(&["failover", "--yes", &ours.nodes[follower].address().to_string()])
                         .success();
                 }
