@@ -69,8 +69,16 @@ impl<'a> Writer<'a> {
             return false;
         }
         let doubled = self.out.capacity().max(64).min(self.remaining());
-        self.out.reserve_exact(bytes.max(doubled));
-        true
+        if self.out.try_reserve_exact(bytes.max(doubled)).is_ok() {
+            return true;
+        }
+        // Without a limit the caller does not expect truncation.
+        if self.limit == usize::MAX {
+            self.out.reserve_exact(bytes);
+            return true;
+        }
+        self.is_truncated = true;
+        false
     }
 
     /// The protocol version in force.

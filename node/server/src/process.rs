@@ -117,13 +117,14 @@ impl Process for SystemProcess {
         let _ = epoch::advance();
         let bytes = |read: Result<usize, _>| read.map_or(0, |bytes: usize| bytes as u64);
         let active = bytes(stats::active::read());
-        // jemalloc keeps the address space of freed memory and reuses it.
+        // jemalloc keeps the address space of freed memory. It is fragmented, so only half counts.
         let reusable =
             (bytes(stats::mapped::read()) + bytes(stats::retained::read())).saturating_sub(active);
         let left_of = |resource, field| {
             let limit = getrlimit(resource).current?;
             let mapped = kilobytes("/proc/self/status", field) * 1024;
-            Some(left_below(limit, mapped.saturating_sub(reusable)))
+            // The reserve is larger than for physical memory: one failed mapping aborts the process.
+            Some((limit - limit / 4).saturating_sub(mapped.saturating_sub(reusable / 2)))
         };
         let machine = Some(kilobytes("/proc/meminfo", "MemTotal:") * 1024).filter(|it| *it > 0);
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -236,7 +237,7 @@ impl Process for SystemProcess {
     }
 }
 
-/// What is left of a memory limit. An eighth is reserved for the log, snapshots and fragmentation.
+/// Bytes left below a limit on physical memory. An eighth is reserved for the log, snapshots and fragmentation.
 fn left_below(limit: u64, used: u64) -> u64 {
     (limit - limit / 8).saturating_sub(used)
 }

@@ -119,7 +119,9 @@ impl Shard {
         self.eviction.asked.set(None);
         self.eviction.is_full.set(None);
         self.is_still_full();
-        self.tell_whether_full();
+        // An earlier announcement may be in flight, and would override the applied one.
+        let is_in_flight = !self.eviction.leaving.borrow().is_empty();
+        self.tell_whether_full(is_in_flight);
     }
 
     /// Accounts for an applied entry that allocated `bytes` beyond the size of its requests.
@@ -187,11 +189,11 @@ impl Shard {
         expiry::may_change(self) && self.engine_version() >= version::EVICTION
     }
 
-    /// Tells the shard whether there is room, if it believes something else.
-    fn tell_whether_full(&self) {
+    /// Tells the shard whether there is room, if it believes something else or `always` is set.
+    fn tell_whether_full(&self, always: bool) {
         let Some(is_full) = self.eviction.is_full.get() else { return };
         let Ok(engine) = self.engine.try_borrow() else { return };
-        if engine.settings().out_of_memory != is_full && self.may_evict() {
+        if (always || engine.settings().out_of_memory != is_full) && self.may_evict() {
             let answer: &[u8] = if is_full { b"yes" } else { b"no" };
             let words = [b"quoris.setting", Settings::OUT_OF_MEMORY.as_bytes(), answer];
             let mut out = Vec::new();
@@ -221,6 +223,6 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             }
             None => shard.set_full(false),
         }
-        shard.tell_whether_full();
+        shard.tell_whether_full(false);
     }
 }

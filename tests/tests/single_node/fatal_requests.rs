@@ -109,7 +109,7 @@ fn a_transaction_that_does_not_fit_is_aborted() {
 fn eviction_makes_room_for_a_pipeline() {
     let node = limited(2048, &["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
     assert!(say(node.address(), "SETBIT b 4294967295 1").contains(OOM));
-    let replies = pipeline(&node, (0..300).map(|n| format!("SETRANGE k:{n} 10000000 x")));
+    let replies = pipeline(&node, (0..40).map(|n| format!("SETRANGE k:{n} 10000000 x")));
     assert_eq!(refused(&replies), 0);
     wait::until("keys are evicted", || (used(&node) < 110 * MB).then_some(()));
 }

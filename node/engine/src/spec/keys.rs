@@ -237,7 +237,7 @@ impl KeySpec {
         Ok(())
     }
 
-    /// The same without allocating.
+    /// [`KeySpec::find_in`] without allocating.
     ///
     /// # Errors
     /// As [`KeySpec::find_in`].

@@ -41,7 +41,7 @@ impl Runner<'_> {
         self.admit(estimate, entry.needs_budget)
     }
 
-    /// The same for the session's transaction, which is admitted or rejected as a whole.
+    /// Decides about the session's transaction, which is admitted or rejected as a whole.
     pub(super) fn admit_transaction(&self) -> Verdict {
         match &*self.session.transaction.borrow() {
             Some(it) if it.needs_budget || it.needs_room && it.bytes() > LARGE_REQUEST => {
