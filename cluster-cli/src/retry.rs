@@ -11,7 +11,12 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns a randomly seeded backoff.
 pub fn backoff() -> Backoff {
+    backoff_from(INITIAL_DELAY)
+}
+
+/// Like [`backoff`], with another initial delay.
+pub fn backoff_from(initial: Duration) -> Backoff {
     // Without entropy the delays still grow; they are only predictable.
     let seed = random_bytes().map_or(0, u64::from_le_bytes);
-    Backoff::new(INITIAL_DELAY, MAX_DELAY, seed)
+    Backoff::new(initial, MAX_DELAY, seed)
 }

@@ -15,7 +15,7 @@ use crate::{failure::Outcome, table::counted};
 
 /// How often a follower's position is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The pause after a step that could copy nothing.
+/// The initial backoff after a step that could copy nothing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `Err` is an obstacle that a later attempt may not meet.
@@ -45,6 +45,7 @@ impl Copier<'_> {
             self.streams.iter().for_each(|(db, key)| changes.note(*db, key));
             changes.has_new_functions = true;
         }
+        let mut backoff = crate::retry::backoff_from(RETRY_INTERVAL);
         loop {
             let has_worked = self.step(true).await?;
             if let Some(error) = &self.last_error {
@@ -58,11 +59,13 @@ impl Copier<'_> {
                 let copied = counted(self.changes, "change");
                 return Ok(Err(format!("the copy has not caught up after {copied}")));
             }
-            if !has_worked {
+            if has_worked {
+                backoff.reset();
+            } else {
                 if let Err(obstacle) = self.check_settled().await? {
                     return Ok(Err(obstacle));
                 }
-                sleep(RETRY_INTERVAL).await;
+                sleep(backoff.next_delay()).await;
             }
         }
         if let Some(name) = &self.functions.conflict {

@@ -24,12 +24,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quoris_proto::raft as wire;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::network::peers::{Lane, Peers};
 use crate::quarantine::Quarantine;
 use crate::timing::Timing;
-use crate::types::{GroupId, Raft};
+use crate::types::{GroupId, Raft, RaftId};
 
 /// How often the node thread shows that it lives, and how often that is checked.
 const SIGN_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,6 +40,9 @@ const SILENCE_MIN: Duration = Duration::from_millis(60);
 const ABSENCE_MIN: Duration = Duration::from_millis(100);
 /// … for this long.
 const RECOVERY: Duration = Duration::from_millis(150);
+
+/// Unanswered heartbeats per follower. More would only add to the backlog of an overloaded follower.
+const IN_FLIGHT_MAX: usize = 8;
 
 /// Watches over a node thread. Cheap to clone.
 #[derive(Clone)]
@@ -184,6 +188,7 @@ async fn show_life(node: Ending) {
 /// Runs on the pulse thread.
 async fn watch(node: Arc<Shared>, peers: Peers, interval: Duration) {
     let mut last_beat = Instant::now();
+    let mut in_flight = BTreeMap::<RaftId, Arc<Semaphore>>::new();
     while !node.is_over.load(Ordering::Relaxed) {
         tokio::time::sleep(SIGN_INTERVAL).await;
         let silence = node.silence();
@@ -195,12 +200,16 @@ async fn watch(node: Arc<Shared>, peers: Peers, interval: Duration) {
         let beats: Vec<_> =
             node.groups().values().flat_map(|watched| watched.beats.clone()).collect();
         for beat in beats {
-            tokio::spawn(send(peers.clone(), beat));
+            let slots = in_flight.entry(beat.route.to);
+            let slots = slots.or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
+            if let Ok(slot) = Arc::clone(slots).try_acquire_owned() {
+                tokio::spawn(send(peers.clone(), beat, slot));
+            }
         }
     }
 }
 
-async fn send(peers: Peers, beat: Beat) {
+async fn send(peers: Peers, beat: Beat, _slot: OwnedSemaphorePermit) {
     let Ok(mut client) = peers.raft(beat.route.to, Lane::Prompt) else { return };
     let request = wire::AppendRequest {
         route: Some(beat.route),

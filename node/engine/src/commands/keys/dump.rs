@@ -82,7 +82,7 @@ pub(super) const RESTORE_CHUNKS: Command = Command {
     .categories(Categories::DANGEROUS)
     .revision(BACKUP_COMMANDS)
     .complexity("O(N) where N is the size of the payload.")
-        .growth(Growth::Unknown),
+    .growth(Growth::Unknown),
     run: Run::Write(restore_chunks),
 };
 
