@@ -66,7 +66,7 @@ fn set_until_tomorrow() -> String {
 
 /// One shard whose first node has a much longer timeout than the others.
 fn with_mixed_timeouts() -> Cluster {
-    let nodes = ["60000", "1000", "1000"].map(|timeout| Node::start(&[TIMEOUT, timeout]));
+    let nodes = ["20000", "1000", "1000"].map(|timeout| Node::start(&[TIMEOUT, timeout]));
     Cluster::form(1, nodes.into())
 }
 
@@ -120,14 +120,16 @@ fn followers_honour_their_lease_after_a_restart_with_a_shorter_timeout() {
 
 #[test]
 fn a_lease_expires_while_the_machine_is_suspended() {
-    let (cluster, clocks) = with_fake_clocks(1, 3, "30000");
+    let (cluster, clocks) = with_fake_clocks(1, 3, "10000");
     let leader = promote(&cluster, 0);
     assert_eq!(say(leader, "SET k v"), "OK");
     assert_eq!(say(leader, "GET k"), "v");
     cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
     clocks[0].set_suspended(HOUR_MS);
-    let reply = say(leader, "GET k");
-    assert!(reply.starts_with("CLUSTERDOWN"), "{reply}");
+    let mut reader = send(leader, "GET k");
+    assert_eq!(say(leader, "PING"), "PONG");
+    sleep(Duration::from_millis(500));
+    assert_eq!(reader.reply_if_there().expect("it is connected"), None, "served without a quorum");
 }
 
 #[test]
@@ -147,7 +149,7 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
     let last_reply = |wire: &mut Wire, lines: &str| {
         lines.lines().map(|_| wire.reply().expect("it answers")).last().expect("a command")
     };
-    let cluster = Cluster::start(1, 3, &[TIMEOUT, "30000"]);
+    let cluster = Cluster::start(1, 3, &[TIMEOUT, "10000"]);
     let leader = promote(&cluster, 0);
     let write_for = |ttl: Duration| {
         let ms = ttl.as_millis();
