@@ -143,8 +143,11 @@ fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
         assert_eq!(text(&ask(node.address(), "FLUSHALL").expect("it answers")), "OK");
     }
     is_archived(&source);
-    let shards = fs::read_dir(&archive).expect("it is there").count();
-    assert_eq!(shards, 2);
+    // A node that was slow to join may also have archived the log it had on its own.
+    for node in &source.nodes {
+        let shard = text(&ask(node.address(), "CLUSTER MYSHARDID").expect("it answers"));
+        assert!(dir.path().join("archive").join(shard).is_dir());
+    }
     drop(source);
 
     let target = Cluster::start(3, 1, &[]);
