@@ -76,7 +76,7 @@ impl Gateway {
         user.rights.check((entry.number, entry.command), &request).is_ok()
     }
 
-    /// This node's health for `/readyz`, from what it already knows: unlike `CLUSTER HEALTH`, this writes nothing.
+    /// This node's health for `/readyz`. Unlike `CLUSTER HEALTH`, this commits no entry.
     pub fn health(&self) -> NodeHealth {
         let health = self.cluster().raft_health();
         let is_exempt = self.cluster().awaits_join() && !self.blocks_readiness_until_joined();

@@ -231,8 +231,8 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     let leader = ours.leader_of("key");
     let dead = (leader + 1) % 3;
     ours.nodes[dead].kill();
-    let stranger = theirs.nodes[theirs.leader_of("key")].address();
-    let _reuse = Proxy::start(ours.nodes[dead].address().port(), stranger);
+    let foreign = theirs.nodes[theirs.leader_of("key")].address();
+    let _reuse = Proxy::start(ours.nodes[dead].address().port(), foreign);
     let seed = ours.nodes[leader].address();
 
     cli(&["restore", backup, &seed.to_string()]).success();
@@ -250,7 +250,7 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     assert_eq!(operate.code, Some(5));
 
     assert_eq!(say(theirs.nodes[theirs.leader_of("key")].address(), "DBSIZE"), "0");
-    let timeout = ask(stranger, "CONFIG GET timeout").expect("it answers");
+    let timeout = ask(foreign, "CONFIG GET timeout").expect("it answers");
     assert_eq!(text(&timeout.as_slice().expect("a name and a value")[1]), "0");
 }
 
