@@ -49,8 +49,8 @@ pub async fn add_node(args: &AddNode) -> Outcome {
     let nodes = newcomers(&args.nodes, client.password(), &view).await?;
     // A node that an earlier, interrupted run has invited stays where that put it.
     let home = |node: &Recruit| view.home_of(&node.id());
-    let seats = if let Some(name) = &args.shard {
-        let place = view.shard_place(name)?;
+    let seats = if let Some(shard) = &args.shard {
+        let place = view.shard_place(shard)?;
         nodes.iter().try_for_each(|node| require_free_for(node, place, &view))?;
         vec![place; nodes.len()]
     } else {

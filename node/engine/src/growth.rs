@@ -232,7 +232,9 @@ fn stream_bytes(stream: &Stream) -> usize {
         bytes += name.len() + (1 + group.pending().len()) * PENDING_BYTES;
         bytes += group.consumers().map(|it| it.name().len() + PENDING_BYTES).sum::<usize>();
     }
-    for (name, entries) in stream.producers().into_iter().flat_map(|all| all.iter()) {
+    for (name, entries) in
+        stream.producers().into_iter().flat_map(crate::types::stream::Producers::iter)
+    {
         bytes += name.len() + entries.map(|(id, _)| id.len() + PENDING_BYTES).sum::<usize>();
     }
     bytes

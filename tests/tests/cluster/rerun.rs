@@ -121,6 +121,7 @@ impl Interrupter {
 
 /// `SEEDS` sets the number of runs, and `FROM` the first seed.
 #[test]
+#[expect(clippy::many_single_char_names, reason = "the nodes are named a to g")]
 fn every_membership_command_can_be_interrupted_and_rerun() {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = number("FROM").unwrap_or(1);

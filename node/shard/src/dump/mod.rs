@@ -116,7 +116,7 @@ fn configure(shard: &Shard, engine: &mut Engine) -> Result<(), String> {
         drop(applying.finish());
     }
     let keyspace = engine.keyspace();
-    match (0..keyspace.database_count()).rfind(|db| keyspace.database(*db).len() > 0) {
+    match (0..keyspace.database_count()).rfind(|db| !keyspace.database(*db).is_empty()) {
         Some(db) if failed > 0 || db >= engine.settings().databases => {
             Err(format!("it has keys in database {db}; set databases to {} or more", db + 1))
         }

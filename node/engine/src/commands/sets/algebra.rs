@@ -192,7 +192,8 @@ mod tests {
         ] {
             assert_eq!(operation.count(&all, &limits(), most), expected, "{operation:?}");
         }
-        let collected = Operation::Union.collect(&all, &limits(), [1; 16]);
+        let collected =
+            Operation::Union.collect(&all, &limits(), [1; 16], &mut Meter::new(usize::MAX));
         assert_eq!(collected.len(), 7);
     }
 }

@@ -43,7 +43,7 @@ pub(crate) enum Copying {
     /// A snapshot that it fetches.
     Out(SnapshotFile),
     /// A file that it brings.
-    In(Unpacker),
+    In(Box<Unpacker>),
 }
 
 /// CLUSTER BACKUP offset
@@ -183,7 +183,7 @@ fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     cluster(cx)?;
     let mut unpacker = match cx.session.copying.take().map(|copying| *copying) {
         Some(Copying::In(unpacker)) => unpacker,
-        _ => Unpacker::default(),
+        _ => Box::default(),
     };
     let (piece, mut requests) = (&args[2], Vec::new());
     let taken = if piece.is_empty() {
