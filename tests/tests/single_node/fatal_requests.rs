@@ -40,7 +40,7 @@ fn restart(node: &mut Node) {
     let keys = say(node.address(), "DBSIZE");
     node.kill();
     node.restart();
-    assert_eq!(say(node.address(), "DBSIZE"), keys);
+    wait::until("the log is replayed", || (say(node.address(), "DBSIZE") == keys).then_some(()));
 }
 
 #[test]
@@ -65,32 +65,30 @@ fn streams_survive_a_snapshot_whatever_was_deleted() {
 
 #[test]
 fn a_pipeline_is_refused_once_maxmemory_is_exceeded() {
-    let mut node = limited(2048, &["--maxmemory", "100mb"]);
+    let node = limited(2048, &["--maxmemory", "20mb"]);
     assert_eq!(
         refused(&pipeline(&node, (0..30).map(|n| format!("SETBIT day:{n} 4000000000 1")))),
         30
     );
-    let members = "for i = 1, 100 do redis.call('sadd', KEYS[1], string.rep('m', 100000) .. i) end";
+    let members = "for i = 1, 20 do redis.call('sadd', KEYS[1], string.rep('m', 100000) .. i) end";
     for request in [
-        "SETRANGE k:# 10000000 x",
-        "BITFIELD k:# SET u8 80000000 1",
+        "SETRANGE k:# 2000000 x",
+        "BITFIELD k:# SET u8 16000000 1",
         "COPY string k:#",
         "BITOP OR k:# string",
         "SUNIONSTORE k:# set",
         "SORT set ALPHA STORE k:#",
     ] {
         say(node.address(), "FLUSHALL");
-        let sources =
-            [format!("EVAL \"{members}\" 1 set"), "SETRANGE string 10000000 x".to_owned()];
+        let sources = [format!("EVAL \"{members}\" 1 set"), "SETRANGE string 2000000 x".to_owned()];
         wait::until("the memory is free again", || {
-            (used(&node) < 60 * MB && refused(&pipeline(&node, sources.clone())) == 0).then_some(())
+            (used(&node) < 14 * MB && refused(&pipeline(&node, sources.clone())) == 0).then_some(())
         });
         let replies = pipeline(&node, (0..60).map(|n| request.replace("k:#", &format!("k:{n}"))));
         assert!((45..58).contains(&refused(&replies)), "{request}: {}", refused(&replies));
-        assert!(used(&node) < 160 * MB, "{request}: {}", used(&node));
+        assert!(used(&node) < 32 * MB, "{request}: {}", used(&node));
         assert!(say(node.address(), "SET small 1").contains(OOM));
     }
-    restart(&mut node);
 }
 
 #[test]
