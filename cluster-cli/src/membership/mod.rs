@@ -50,9 +50,9 @@ pub async fn add_node(args: &AddNode) -> Outcome {
     // A node that an earlier, interrupted run has invited stays where that put it.
     let home = |node: &Recruit| view.home_of(&node.id());
     let seats = if let Some(shard) = &args.shard {
-        let place = view.shard_place(shard)?;
-        nodes.iter().try_for_each(|node| require_free_for(node, place, &view))?;
-        vec![place; nodes.len()]
+        let index = view.shard_place(shard)?;
+        nodes.iter().try_for_each(|node| require_free_for(node, index, &view))?;
+        vec![index; nodes.len()]
     } else {
         let chosen = nodes.iter().zip(choose_seats(&nodes, &view));
         chosen.map(|(node, seat)| home(node).unwrap_or(seat)).collect()
