@@ -93,8 +93,14 @@ impl Engine {
                 exact(sizes.max().unwrap_or(0))
             }
             Growth::Selects => {
-                let elements: usize = sources(command, args).filter_map(entry).map(work).sum();
-                Estimate { min: 0, max: (elements as u64).saturating_mul(64) }
+                // The estimate only paces writes, so it must stay cheaper than the command.
+                let sampled = sources(command, args).take(64).filter_map(entry);
+                let sizes = sampled.map(|it| match it.value() {
+                    // Measuring a sorted set visits its whole tree.
+                    ValueRef::SortedSet(set) if set.len() > 4096 => set.len() * 128,
+                    _ => crate::inspect::memory_bytes(it),
+                });
+                Estimate { min: 0, max: sizes.sum::<usize>() as u64 }
             }
         }
     }
