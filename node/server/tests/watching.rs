@@ -90,7 +90,7 @@ fn a_key_whose_time_is_over_has_changed_unless_it_was_over_before() {
             let (mut one, mut other) =
                 (Client::connect(&gateway).await, Client::connect(&gateway).await);
             one.line("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
-            one.line("SET a 1 PX 30", "+OK\r\n").await;
+            one.line("SET a 1 PX 1000", "+OK\r\n").await;
             one.line("WATCH a", "+OK\r\n").await;
             until_expired(&mut other).await;
             other.line("WATCH a", "+OK\r\n").await;

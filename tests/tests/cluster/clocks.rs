@@ -84,8 +84,11 @@ fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
     cluster.nodes[1..].iter().for_each(|node| signal(node, "-STOP"));
     reader.send(b"k\r\n").expect("the kernel buffers it");
     signal(&cluster.nodes[0], "-CONT");
-    let reply = reader.reply().expect("it answers");
-    assert!(matches!(reply, Reply::Error(_)), "{}", text(&reply));
+    // The read is redirected, or waits for a quorum for longer than the test does.
+    assert_eq!(say(old, "PING"), "PONG");
+    sleep(Duration::from_millis(500));
+    let reply = reader.reply_if_there().expect("it is connected");
+    assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
 }
 
 #[test]
