@@ -234,6 +234,7 @@ fn a_leader_with_a_wrong_clock_does_not_move_shard_time_and_steps_down() {
 fn an_operator_resets_shard_time_without_reviving_expired_keys() {
     let (mut node, clock) = FakeClock::start_node(&["--enable-debug-command", "yes"]);
     let address = node.address();
+    write_to_any(std::slice::from_ref(&node), "SET elected v");
     assert_eq!(say(address, "CLUSTER RESETTIME"), "0");
     assert_eq!(say(address, "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
     assert_eq!(say(address, "SET expired v EX 3600"), "OK");
