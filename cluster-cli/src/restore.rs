@@ -179,7 +179,7 @@ async fn load_parts(
     Ok(keys)
 }
 
-/// What is taken from a file.
+/// The part of a file that is restored.
 struct Filter<'a> {
     wanted: &'a Selection,
     /// Indexed by slot.

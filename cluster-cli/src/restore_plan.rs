@@ -30,7 +30,7 @@ pub struct Part {
     pub preamble: Preamble,
 }
 
-/// What a restore writes.
+/// The data that a restore writes.
 #[derive(Debug, Default)]
 pub struct Plan {
     /// No slot is in two parts.

@@ -1,4 +1,4 @@
-//! What "healthy" means, evaluated from the nodes' live Raft state.
+//! Cluster health, evaluated from the nodes' live Raft state.
 //!
 //! A cluster is healthy if a write would commit now on every shard and in the topology group, and every
 //! replica is receiving the log. The evidence is a no-op entry that each leader commits when it is asked

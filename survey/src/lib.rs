@@ -19,7 +19,7 @@ pub mod view;
 
 use std::fmt;
 
-/// What each node is asked. The last command can take two seconds.
+/// The commands sent to each node. The last one can take two seconds.
 pub const COMMANDS: [&[&str]; 5] = [
     &["CLUSTER", "MYID"],
     &["CLUSTER", "SHARDS"],

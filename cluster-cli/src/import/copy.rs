@@ -234,7 +234,7 @@ impl<'a> Copier<'a> {
         self.inbox.changes.borrow().len()
     }
 
-    /// What is known to be missing at the target, for an error message.
+    /// Describes the data known to be missing at the target, for an error message.
     pub fn missing(&self) -> String {
         let changes = self.inbox.changes.borrow();
         let mut slots: Slots = changes.unscanned.union(&changes.unswept).copied().collect();

@@ -20,10 +20,10 @@ use crate::{
 /// How long a server may take for a command: it may be busy, or make a copy of itself.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the followers of all sources report to the copier.
+/// Reports from the followers of all sources to the copier.
 #[derive(Debug, Default)]
 pub struct Inbox {
-    /// What remains to be copied.
+    /// The work that remains to be copied.
     pub changes: RefCell<Changes>,
     /// The error at which a follower has given up.
     pub failure: RefCell<Option<Failure>>,

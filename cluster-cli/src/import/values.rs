@@ -62,7 +62,7 @@ impl Drop for Reader {
     }
 }
 
-/// What a source holds under a key.
+/// The value that a source holds under a key.
 enum Value {
     /// Its owner cannot be asked now.
     Unknown,

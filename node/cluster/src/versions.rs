@@ -3,7 +3,7 @@
 //! Members say in their pings what they know. One that has not been heard counts for the oldest
 //! there is, so that a node which was away while others were upgraded can still follow the log.
 //!
-//! What was heard is stored in the metadata and relayed in pings. A member that is down therefore does
+//! The revisions of peers are stored in the metadata and relayed in pings, so a member that is down does
 //! not disable features on a node that has restarted, or has joined, in the meantime.
 
 use std::cell::{Cell, RefCell};

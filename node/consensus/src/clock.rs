@@ -120,7 +120,7 @@ impl ClockSkew {
         self.quorum_offset_ms
     }
 
-    /// What to add to the leader's clock before it is used as a timestamp: zero unless it disagrees
+    /// Milliseconds to add to the leader's clock to obtain a timestamp: zero unless it disagrees
     /// with the quorum clock.
     pub fn correction_ms(&self) -> i64 {
         let disagrees = self.quorum_offset_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS;

@@ -1,4 +1,4 @@
-//! What point-in-time recovery needs in the archive in addition to the writes of clients.
+//! Archives the metadata that point-in-time recovery needs in addition to client writes.
 //!
 //! With `archive-dir`, the leader of a shard
 //!

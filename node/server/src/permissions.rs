@@ -13,7 +13,7 @@ use rustix::process::geteuid;
 const GROUP_AND_OTHERS: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 
-/// What a node keeps in its data directory, apart from the directories of further nodes.
+/// The entries of a node's data directory, apart from the directories of further nodes.
 const DATA: [&str; 10] = [
     "node.id",
     "lock",

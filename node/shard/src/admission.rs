@@ -36,7 +36,7 @@ impl Headroom {
     }
 }
 
-/// What to do with a write.
+/// The admission decision for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     /// Propose it.

@@ -29,7 +29,7 @@ pub struct LostWrites {
     dir: PathBuf,
 }
 
-/// What [`LostWrites::preserve`] copies.
+/// The data that [`LostWrites::preserve`] copies.
 pub struct Discarded<'a> {
     /// One sentence for the README that says why the entries are discarded.
     pub reason: &'a str,

@@ -82,7 +82,7 @@ pub struct GroupWatermark(Arc<Inner>);
 struct Inner {
     file: Box<dyn DiskFile>,
     state: Mutex<State>,
-    /// Held during a sync, which must not delay those who only raise the watermark.
+    /// Held during a sync, which must not delay callers that only raise the watermark.
     synced: Mutex<Synced>,
 }
 

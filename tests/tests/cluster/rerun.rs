@@ -38,13 +38,13 @@ fn assert_members(observer: &Node, expected: &[&Node]) {
 fn a_member_cannot_be_added_or_replace_another() {
     let cluster = Cluster::start(2, 3, ARGUMENTS);
     let [own, other] = ["a", "b"].map(|key| cluster.members_of(key));
-    let [old, peer, stranger] = [own[0], own[1], other[0]].map(|at| name(&cluster.nodes[at]));
+    let [old, peer, foreign] = [own[0], own[1], other[0]].map(|at| name(&cluster.nodes[at]));
     for command in [
-        &["replace-node", &old, &stranger][..],
+        &["replace-node", &old, &foreign][..],
         &["replace-node", &old, &peer],
         &["replace-node", &old, &old],
-        &["add-node", "--shard", &old, &stranger],
-        &["add-shard", &stranger],
+        &["add-node", "--shard", &old, &foreign],
+        &["add-shard", &foreign],
         &["remove-node", &old, &peer, &name(&cluster.nodes[own[2]])],
     ] {
         let ended = cli(&[command, &["--yes", "--node", &peer]].concat());

@@ -1,4 +1,4 @@
-//! What happens when a node, or a majority of its group, has lost state.
+//! Detection of, and recovery from, state lost by a node or by a majority of its group.
 //!
 //! Raft assumes that a node never forgets its vote or an entry that it has acknowledged. A node
 //! that has forgotten entries could help to elect a leader that lacks committed writes. So it enters
@@ -48,7 +48,7 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(10);
 pub enum IntegrityEvent {
     /// The node has entered recovery.
     StateLost {
-        /// What is missing.
+        /// Describes the missing state.
         reason: String,
     },
     /// It has caught up and votes again.
@@ -88,7 +88,7 @@ pub(crate) struct State {
     events: watch::Sender<Vec<IntegrityEvent>>,
 }
 
-/// What a recovering node has to apply.
+/// The point that a recovering node has to reach.
 struct Goal {
     /// The last entry that it is known to have had.
     had: Option<Position>,

@@ -19,7 +19,7 @@ pub(crate) struct Startup {
     pub(super) last: Option<Position>,
 }
 
-/// What is on disk for one group.
+/// The on-disk state of one group.
 #[derive(Clone, Copy, Debug, Default)]
 struct Found {
     marks: Marks,

@@ -167,7 +167,7 @@ impl Loader {
         })
     }
 
-    /// What was left out so far.
+    /// The parts of the file skipped so far.
     pub fn skipped(&self) -> &Skipped {
         &self.skipped
     }

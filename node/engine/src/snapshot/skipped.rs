@@ -9,7 +9,7 @@ use crate::rdb::ModuleName;
 /// How many module names are kept for the report.
 const MODULES_MAX: usize = 16;
 
-/// What was skipped in a file so far.
+/// The parts of a file that were skipped.
 #[derive(Clone, Debug, Default)]
 pub struct Skipped {
     empty_keys: u64,

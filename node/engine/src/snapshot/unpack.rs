@@ -83,7 +83,7 @@ impl Unpacker {
         self.position
     }
 
-    /// What was left out so far.
+    /// The parts of the file skipped so far.
     pub fn skipped(&self) -> &Skipped {
         &self.skipped
     }

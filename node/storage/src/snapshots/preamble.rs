@@ -10,7 +10,7 @@ const AUXILIARY: u8 = 0xfa;
 const DATABASE_SIZES: u8 = 0xfb;
 const SELECT_DATABASE: u8 = 0xfe;
 
-/// What a snapshot says about itself.
+/// The metadata of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preamble {
     /// The seed of the shard's hash tables, which is the same in the whole cluster.

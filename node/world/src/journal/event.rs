@@ -156,7 +156,7 @@ pub enum Event {
     StateLost {
         /// `topology`, or the ID of the shard.
         group: String,
-        /// What is missing.
+        /// Describes the missing state.
         reason: String,
     },
     /// This node has caught up after losing state.
