@@ -195,7 +195,7 @@ fn the_requests_of_a_file_make_what_is_in_it() {
         count += unpacker.take(bite, &mut requests).expect("a file");
     }
     count += unpacker.finish(&mut requests).expect("all of it");
-    assert_eq!(unpacker.position(), whole.len() as u64 - 8, "all but the checksum");
+    assert_eq!(unpacker.position(), whole.len() as u64, "including the checksum");
     assert!(count > 16_000, "{count} requests");
     let mut copy = Session::new(3);
     let mut applying = copy.engine.begin(session.engine.last_stamp(), Interests::default());

@@ -126,14 +126,14 @@ fn followers_tell_their_own_clients_what_happens_to_keys() {
     let leader = fleet.wait_for_leader(0);
     let follower = &fleet.machines[(leader + 1) % 3];
     assert_eq!(follower.ask(&["CONFIG", "SET", "notify-keyspace-events", "EA"]), "OK");
-    let mut listener = follower.connect();
-    let channel = "__keyevent@0__:*";
-    assert_eq!(listener.ask(&["PSUBSCRIBE", channel]), format!("[psubscribe {channel} 1]"));
     let mut reader = follower.connect();
     reader.ask(&["HELLO", "3"]);
     assert_eq!(reader.ask(&["READONLY"]), "OK");
     assert_eq!(reader.ask(&["CLIENT", "TRACKING", "ON"]), "OK");
     until("the follower has the key", || (reader.ask(&["GET", "a"]) == "1").then_some(()));
+    let mut listener = follower.connect();
+    let channel = "__keyevent@0__:*";
+    assert_eq!(listener.ask(&["PSUBSCRIBE", channel]), format!("[psubscribe {channel} 1]"));
     assert_eq!(fleet.insist(leader, &["DEL", "a"]), "1");
     assert_eq!(listener.next(), format!("[pmessage {channel} __keyevent@0__:del a]"));
     assert_eq!(reader.next(), "[invalidate [a]]");
