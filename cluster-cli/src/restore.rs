@@ -4,7 +4,9 @@
 //! The tool does not know the form of values. It hands the files to a node, piece by piece, gets the
 //! requests that make what is in them, and sends each to whoever leads the key's slot now.
 
-use std::{fs::File, io::Read as _, path::Path, time::Duration};
+use std::{
+    cell::RefCell, collections::BTreeMap, fs::File, io::Read as _, path::Path, time::Duration,
+};
 
 use quoris_resp::{Reply, encode_command};
 use quoris_topology::key_slot;
@@ -22,7 +24,7 @@ use crate::{
     past,
     progress::Progress,
     restore_plan::{Part, Plan, VerifiedBackup},
-    selection::Selection,
+    selection::{Named, Selection},
     survey::{self, Survey, number},
     table::{bytes, counted},
     view::{SLOT_COUNT, SlotRange, slot_ranges},
@@ -155,12 +157,12 @@ async fn load_parts(
 ) -> Outcome<u64> {
     // Every shard has a copy of the function libraries, and some copies may be outdated.
     let newest = parts.iter().max_by_key(|part| part.preamble.functions_version);
-    let mut keys = 0;
+    let (mut keys, origins) = (0, Origins::default());
     for part in parts {
         let name = part.path.display().to_string();
         let len = part.path.metadata().map_or(0, |metadata| metadata.len());
         let functions = newest.is_some_and(|newest| std::ptr::eq(newest, part));
-        let filter = Filter::new(wanted, &part.slots, functions);
+        let filter = Filter::new(wanted, &part.slots, functions, &origins);
         let mut attempts = 0;
         keys += loop {
             attempts += 1;
@@ -179,21 +181,48 @@ async fn load_parts(
     Ok(keys)
 }
 
+/// The source key of each restored key that `--rename` or `--database` could produce in two ways.
+type Origins = RefCell<BTreeMap<Named, Named>>;
+
 /// The part of a file that is restored.
 struct Filter<'a> {
     wanted: &'a Selection,
     /// Indexed by slot.
     slots: Vec<bool>,
     functions: bool,
+    origins: &'a Origins,
 }
 
 impl<'a> Filter<'a> {
-    fn new(wanted: &'a Selection, ranges: &[SlotRange], functions: bool) -> Self {
+    fn new(
+        wanted: &'a Selection,
+        ranges: &[SlotRange],
+        functions: bool,
+        origins: &'a Origins,
+    ) -> Self {
         let mut slots = vec![false; SLOT_COUNT];
         for (first, last) in ranges {
             slots[usize::from(*first)..=usize::from(*last)].fill(true);
         }
-        Filter { wanted, slots, functions }
+        Filter { wanted, slots, functions, origins }
+    }
+
+    /// Fails if another source key has already been restored under the name `target`.
+    fn check_collision(&self, source: (u16, &[u8]), target: &Named) -> Outcome {
+        if self.wanted.is_identity() || self.wanted.origins(target.0, &target.1).len() < 2 {
+            return Ok(());
+        }
+        let source = (source.0, source.1.to_vec());
+        let mut origins = self.origins.borrow_mut();
+        let first = origins.entry(target.clone()).or_insert_with(|| source.clone());
+        if *first == source {
+            return Ok(());
+        }
+        let [first, second, target] = [&*first, &source, target]
+            .map(|(db, key)| format!("{} (database {db})", key.escape_ascii()));
+        Err(Failure::unfinished(format!(
+            "{first} and {second} would both become {target}; change --rename or --database"
+        )))
     }
 
     fn target(&self, db: u16, key: &[u8]) -> Option<(u16, Vec<u8>)> {
@@ -230,7 +259,8 @@ pub async fn load(
     target: &mut Writer,
     progress: &mut Progress,
 ) -> Outcome<u64> {
-    let filter = Filter::new(wanted, slots, true);
+    let origins = Origins::default();
+    let filter = Filter::new(wanted, slots, true, &origins);
     load_filtered(file, unpacker, &filter, target, progress).await
 }
 
@@ -296,7 +326,9 @@ async fn sort_out(
                 *db = number.unwrap_or(0);
             }
             [b"RESTORE", key, ..] => {
-                let Some((db, key)) = filter.target(*db, key) else { continue };
+                let Some(renamed) = filter.target(*db, key) else { continue };
+                filter.check_collision((*db, key), &renamed)?;
+                let (db, key) = renamed;
                 let words = [&words[..1], &[&key], &words[2..]].concat();
                 requests.push(Request::about(&key, db, &words));
             }

@@ -598,3 +598,16 @@ impl Scenario {
         });
     }
 }
+
+#[test]
+fn a_restore_fails_if_two_keys_would_get_the_same_name() {
+    let (files, source) = (Files::new(), Node::start(&[]));
+    assert_eq!(say(source.address(), "MSET a:1 first b:1 second"), "OK");
+    files.backup("backup", &source);
+    let collided = files.restore("backup", &Node::start(&[]), None, &["--rename", "a:=b:"]);
+    assert_eq!(collided.code, Some(5), "{collided:#?}");
+    assert!(collided.stderr.contains("would both become b:1"), "{collided:#?}");
+    let target = Node::start(&[]);
+    files.restore("backup", &target, None, &["--rename", "a:=b:", "--rename", "b:=a:"]).success();
+    assert_eq!(say(target.address(), "GET b:1"), "first");
+}
