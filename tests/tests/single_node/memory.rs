@@ -47,3 +47,11 @@ fn keys_that_are_left_move_together() {
     assert!(figure(&node, "allocator_frag_bytes") < unused / 4);
     assert_eq!(say(node.address(), "DEBUG DIGEST"), digest);
 }
+
+#[test]
+fn memory_usage_counts_the_value() {
+    let node = Node::start(&[]);
+    assert_eq!(say(node.address(), "SETRANGE key 9999 x"), "10000");
+    let bytes: u64 = say(node.address(), "MEMORY USAGE key").parse().expect("an integer");
+    assert!(bytes >= 10_000, "{bytes}");
+}

@@ -96,7 +96,8 @@ fn usage(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         }
         at += 2;
     }
-    match cx.peek(&cx.key(&args, 2)) {
+    // `ReadCx::key` checks against the engine's command table, which does not contain `MEMORY`.
+    match cx.peek(&cx.keyspace().key(args.get(2))) {
         Some(entry) => reply.count(memory_bytes(entry)),
         None => reply.null(),
     }
