@@ -3,19 +3,24 @@
 //! A member that lost its data directory has lost the cluster secret too, unless that comes from
 //! `cluster-secret-file`, so it cannot authenticate its former peers on the bus. They connect to its
 //! client port instead and send `CLUSTER CLAIM`. See [`quoris_cluster::JoinState`].
+//!
+//! Any program may be listening at that address, so the password is never sent. If the server requires
+//! one, the claim carries a hash that proves knowledge of it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quoris_engine::{CommandError, Result};
+use quoris_engine::{Args, CommandError, Result};
 use quoris_topology::Node;
+use subtle::ConstantTimeEq as _;
 use tokio::time::{Instant, sleep};
 
 use crate::gateway::Gateway;
 use crate::metrics::host_and_port;
 use crate::migrate::Target;
+use crate::registry::Entry;
 
 /// Mean time between attempts on a closed port. It does not back off, because it bounds how long a
 /// node without `cluster-require-join` accepts writes, and a refused connection costs little.
@@ -27,6 +32,21 @@ impl Gateway {
     /// Fails with `CLUSTERDOWN` if this node has yet to join its cluster, or was removed from it.
     pub(crate) fn check_membership(&self) -> Result {
         self.shard.cluster().refusal().map_or(Ok(()), |text| Err(CommandError::fixed(text)))
+    }
+
+    /// Whether a request is `CLUSTER CLAIM` with a proof of the default user's password, and that user
+    /// may run it. Such a request needs no authentication.
+    #[cold]
+    pub(crate) fn is_proven_claim(&self, entry: &Entry, args: &Args<'_>) -> bool {
+        if args.len() < 4 || entry.full_name() != "cluster|claim" {
+            return false;
+        }
+        let user = self.users.default();
+        let ports = [self.ports.get().plain, self.config.borrow().announced_port()];
+        let mut proofs =
+            ports.into_iter().flat_map(|port| user.password_proofs(&proof_context(&args[2], port)));
+        proofs.any(|proof| proof.as_bytes().ct_eq(&args[3]).into())
+            && user.rights.check((entry.number, entry.command), args).is_ok()
     }
 }
 
@@ -50,27 +70,38 @@ async fn probe(gateway: &Gateway, member: &Node) -> Result {
     let address = host_and_port(&member.host, member.port);
     let timeout = gateway.cluster().timing().rpc_timeout();
     let mut server = Target::connect(&gateway.dial, address, timeout, &[]).await?;
-    let mut id = server.ask(&[b"CLUSTER", b"MYID"]).await?;
-    if id.as_error().is_some_and(|error| error.starts_with("NOAUTH"))
-        && let Some(password) = password_for(gateway, member)
-    {
-        server.ask(&[b"AUTH", password.as_bytes()]).await?;
-        id = server.ask(&[b"CLUSTER", b"MYID"]).await?;
+    // The member itself is still standalone between its invitation and its first start as a member.
+    let invited = (!gateway.cluster().has_heard(member.id)).then(|| member.id.to_string());
+    let (id, cluster) = (server.ask(&[b"CLUSTER", b"MYID"]).await?, &gateway.identity.cluster);
+    if id.as_error().is_some_and(|error| error.starts_with("NOAUTH")) {
+        for proof in proofs_for(gateway, member) {
+            let mut claim = vec![&b"CLUSTER"[..], b"CLAIM", cluster.as_bytes(), proof.as_bytes()];
+            claim.extend(invited.as_deref().map(str::as_bytes));
+            server.ask(&claim).await?;
+        }
+        return Ok(());
     }
     let Some(id) = id.as_bytes().filter(|_| id.as_error().is_none()) else { return Ok(()) };
-    // The member itself is still standalone between its invitation and its first start as a member.
-    let is_invited =
-        id == member.id.to_string().as_bytes() && !gateway.cluster().has_heard(member.id);
-    if !is_invited {
-        server.ask(&[b"CLUSTER", b"CLAIM", gateway.identity.cluster.as_bytes()]).await?;
+    if invited.as_deref().map(str::as_bytes) != Some(id) {
+        server.ask(&[b"CLUSTER", b"CLAIM", cluster.as_bytes()]).await?;
     }
     Ok(())
 }
 
-/// The password, if it may be sent to that address in plain text. It is withheld where clients use
-/// TLS, and where the claim can be authenticated on the bus.
-fn password_for(gateway: &Gateway, member: &Node) -> Option<String> {
-    let config = gateway.config.borrow();
-    let may_send = member.tls_port == 0 && config.cluster_secret_file().is_none();
-    config.requirepass().filter(|_| may_send).map(str::to_owned)
+/// The proofs to send to the address of `member`, one for each password of the default user.
+///
+/// A proof allows offline password guessing, so none is sent where clients use TLS or where the claim
+/// can be authenticated on the bus.
+fn proofs_for(gateway: &Gateway, member: &Node) -> Vec<String> {
+    let has_secret_file = gateway.config.borrow().cluster_secret_file().is_some();
+    if member.tls_port != 0 || has_secret_file {
+        return Vec::new();
+    }
+    let context = proof_context(gateway.identity.cluster.as_bytes(), member.port);
+    gateway.users.default().password_proofs(&context)
+}
+
+/// Binds a proof to its purpose, so that a listener cannot replay it for another cluster or port.
+fn proof_context(cluster: &[u8], port: u16) -> Vec<u8> {
+    [b"claim", &port.to_be_bytes()[..], cluster].concat()
 }

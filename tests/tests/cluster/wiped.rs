@@ -100,6 +100,39 @@ fn a_claim_works_with_a_password_and_with_a_secret_file() {
 }
 
 #[test]
+fn a_claim_uses_the_current_password_and_does_not_reveal_it() {
+    let start = || Node::start(&["--requirepass", "first-password"]);
+    let mut nodes = [start(), start()];
+    operate(&nodes, &["--replicas", "0", "--password", "first-password"]);
+    let mut admin = Wire::connect(nodes[0].address()).expect("it listens");
+    admin.call(&["AUTH", "first-password"]).expect("it answers");
+    wait::until("the password is changed", || {
+        let rules = ["ACL", "SETUSER", "default", "resetpass", ">second-password"];
+        (text(&admin.call(&rules).ok()?) == "OK").then_some(())
+    });
+    wipe(&mut nodes[1]);
+
+    let impostor = std::net::TcpListener::bind(nodes[1].address()).expect("the port is free");
+    let (mut peer, _) = impostor.accept().expect("the former peer connects");
+    drop(impostor);
+    let (mut received, mut buffer) = (String::new(), [0; 512]);
+    while let Ok(count @ 1..) = std::io::Read::read(&mut peer, &mut buffer) {
+        received += &String::from_utf8_lossy(&buffer[..count]);
+        let _ = peer.write_all(b"-NOAUTH Authentication required.\r\n");
+    }
+    drop(peer);
+    assert!(received.contains("MYID") && !received.contains("-password"), "{received}");
+
+    nodes[1].set_arguments(&["--requirepass", "second-password"]);
+    nodes[1].restart();
+    let mut wire = Wire::connect(nodes[1].address()).expect("it listens");
+    wire.call(&["AUTH", "second-password"]).expect("it answers");
+    wait::until("the node is claimed", || {
+        (text(&wire.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
+    });
+}
+
+#[test]
 fn an_unauthenticated_peer_cannot_claim_a_node() {
     let mut cluster = Cluster::start(2, 1, &TIMEOUT);
     wipe(&mut cluster.nodes[1]);
@@ -110,13 +143,14 @@ fn an_unauthenticated_peer_cannot_claim_a_node() {
     bus.write_all(b"\x16\x03\x01garbage").expect("it is open");
     let claim = format!("CLUSTER CLAIM {}", "1".repeat(40));
     assert!(say(node.address(), &claim).starts_with("NOAUTH"));
+    assert!(say(node.address(), &format!("{claim} {}", "0".repeat(64))).starts_with("NOAUTH"));
 
     let mut wire = Wire::connect(node.address()).expect("it listens");
     let mut call = |words: &[&str]| text(&wire.call(words).expect("it answers"));
     call(&["AUTH", "other"]);
     wait::until("the former peer has tried", || {
         let stats = call(&["INFO", "errorstats"]);
-        (!stats.contains("errorstat_NOAUTH:count=1\r")).then_some(())
+        (!stats.contains("errorstat_NOAUTH:count=2\r")).then_some(())
     });
     assert_eq!(call(&["SET", "key", "value"]), "OK");
 }

@@ -20,7 +20,7 @@ impl Runner<'_> {
     ) -> Option<Step> {
         let session = self.session;
         if !session.authenticated.get() {
-            let is_open = entry.has(Flags::NO_AUTH);
+            let is_open = entry.has(Flags::NO_AUTH) || self.gateway.is_proven_claim(entry, args);
             return (!is_open).then(|| self.refuse(entry, &replies::NO_AUTH, output));
         }
         let is_writing_script = entry.as_read.is_some() && entry.command.writes();

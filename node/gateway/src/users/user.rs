@@ -247,6 +247,13 @@ impl User {
         std::iter::once(state).chain(nopass).chain(std::iter::once(payload))
     }
 
+    /// For each password, 64 hex digits that prove knowledge of it for `context` without revealing it.
+    /// Empty if the user is disabled.
+    pub(crate) fn password_proofs(&self, context: &[u8]) -> Vec<String> {
+        let passwords = self.passwords.iter().filter(|_| self.is_on);
+        passwords.map(|known| digest(&[context, known.as_bytes()].concat())).collect()
+    }
+
     /// The digests of its passwords.
     pub(crate) fn passwords(&self) -> &[String] {
         &self.passwords

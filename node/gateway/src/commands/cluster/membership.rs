@@ -90,18 +90,24 @@ pub(super) const RESET: NodeCommand = NodeCommand::new(
     reset,
 );
 
-/// CLUSTER CLAIM cluster-id
+/// CLUSTER CLAIM cluster-id [proof] [exempt-node-id]
 pub(super) const CLAIM: NodeCommand = NodeCommand::new(
     admin("claim", "7.2.0", "Stops a standalone node from serving until it joins a cluster.")
         .differs("Not in Redis: nodes send it to the address of a member that lost its data.")
-        .sub_args(&[string("cluster-id")]),
+        .sub_args(&[
+            string("cluster-id"),
+            string("proof").optional(),
+            string("exempt-node-id").optional(),
+        ]),
     claim,
 );
 
 fn claim(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let id = String::from_utf8_lossy(&args[2]).parse();
     let id = id.map_err(|problem| refused(format!("Invalid cluster: {problem}")))?;
-    cluster(cx)?.claim(id).map_err(refused)?;
+    if args.try_get(4) != Some(cx.gateway.identity.node.as_bytes()) {
+        cluster(cx)?.claim(id).map_err(refused)?;
+    }
     reply.ok();
     Ok(Outcome::Done)
 }

@@ -135,7 +135,7 @@ const HELP_LINES: &[&str] = &[
     "    On a leader, return the <offset> for BACKUP, and the users and settings.",
     "CANCELSLOTMIGRATIONS",
     "    Cancel all migrations that are not decided.",
-    "CLAIM <cluster-id>",
+    "CLAIM <cluster-id> [<proof> [<exempt-node-id>]]",
     "    Stop this standalone node from serving until it joins a cluster. RESET undoes it.",
     "COUNT-FAILURE-REPORTS <node-id>",
     "    Return 1 if this node takes <node-id> for failed, otherwise 0.",
