@@ -387,6 +387,9 @@ fn amplifying_writes_fail_without_a_change_when_the_budget_is_exhausted() {
         [packed.len() as u32, 26_400_001].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
     let payload = sealed([&b"\x00\xc3"[..], &lengths.concat(), &packed].concat(), 10);
     assert_eq!(session.words(&[b"RESTORE", b"d", b"0", &payload]), refused);
+    let payload = sealed([&b"\xf5\xc3"[..], &lengths.concat(), &packed].concat(), 10);
+    let reply = session.words(&[b"FUNCTION", b"RESTORE", &payload]).render();
+    assert!(reply.contains("at most 16 MiB"), "{reply}");
     assert_eq!(session.engine.content_digest(), digest);
 
     // The running total survives a snapshot, or replicas would decide differently.

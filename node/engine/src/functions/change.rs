@@ -7,7 +7,7 @@ use super::library::Header;
 use super::{Functions, Library};
 use crate::command::Args;
 use crate::error::{CommandError, Result};
-use crate::rdb::{FUNCTION, FUNCTION_BEFORE_RELEASE, Input, unsealed};
+use crate::rdb::{FUNCTION, FUNCTION_BEFORE_RELEASE, Input, RdbError, unsealed};
 use crate::scripting::ScriptHost;
 
 const NOT_FOUND: CommandError = CommandError::fixed("ERR Library not found");
@@ -21,6 +21,11 @@ const BAD_PAYLOAD: CommandError =
 const NOT_A_FUNCTION: CommandError = CommandError::fixed("ERR given type is not a function");
 const TOO_OLD: CommandError = CommandError::fixed("ERR Pre-release function format not supported.");
 const CUT_OFF: CommandError = CommandError::fixed("ERR Failed loading library payload");
+const TOO_LARGE: CommandError =
+    CommandError::fixed("ERR The libraries of a payload may expand to at most 16 MiB");
+
+/// Total size of the compressed libraries of a payload once expanded. LZF expands up to 88 times.
+const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
 /// What a client wants to be done to the libraries.
 #[derive(Clone, Copy, Debug)]
@@ -177,6 +182,7 @@ impl Functions {
 /// The libraries of a payload.
 fn read_payload(payload: &[u8], host: &mut dyn ScriptHost) -> Result<Functions> {
     let mut input = Input::new(unsealed(payload).map_err(|_| BAD_PAYLOAD)?);
+    input.expansion_left = DECOMPRESSED_BYTES_MAX;
     let mut restored = Functions::default();
     while !input.is_empty() {
         match input.byte() {
@@ -184,7 +190,10 @@ fn read_payload(payload: &[u8], host: &mut dyn ScriptHost) -> Result<Functions> 
             Ok(FUNCTION_BEFORE_RELEASE) => return Err(TOO_OLD),
             _ => return Err(NOT_A_FUNCTION),
         }
-        let source = input.string().map_err(|_| CUT_OFF)?;
+        let source = input.string().map_err(|error| match error {
+            RdbError::TooLarge => TOO_LARGE,
+            _ => CUT_OFF,
+        })?;
         restored.load(&source, false, host)?;
     }
     Ok(restored)

@@ -10,7 +10,7 @@ use crate::types::Element;
 pub(crate) struct Input<'a> {
     rest: &'a [u8],
     /// Bytes that compressed strings may still expand to.
-    pub(super) expansion_left: usize,
+    pub(crate) expansion_left: usize,
 }
 
 /// How a length was written.
