@@ -87,7 +87,7 @@ impl Gateway {
     pub(crate) fn with_service_state(&self, health: NodeHealth) -> NodeHealth {
         let shard = &self.shard;
         let unavailable = if shard.loading.now(shard).is_some() {
-            Some("is loading its data")
+            Some("is loading its data, or needs a leader to commit its log")
         } else if self.cluster().is_recovering() {
             Some("has lost state and is catching up")
         } else if self.cluster().awaits_join() {
