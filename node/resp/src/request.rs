@@ -281,7 +281,8 @@ fn length_line(
 
 /// The fast path for what every client sends: up to nine digits, no leading zero, and two bytes
 /// that end the line. `None` if it is anything else, or not all there.
-#[inline]
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "measured: it runs for every request")]
 fn short_number(line: &[u8]) -> Option<(u32, usize)> {
     let mut number = 0;
     for (digits, &byte) in line.iter().take(10).enumerate() {

@@ -28,7 +28,8 @@ impl Runner<'_> {
     }
 
     /// The same for a command that is about to run, so that a read also waits for due expiries.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn verdict_to_run(
         &mut self,
         entry: &Entry,
@@ -87,7 +88,8 @@ impl Runner<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     fn verdict_as(
         &mut self,
         standing: Standing,

@@ -103,7 +103,8 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs one command, if it can be run.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn step(&mut self, found: &Found, input: &[u8], output: &mut Vec<u8>) -> Step {
         let args = found.args(input);
         let Some(number) = found.number else { return self.refuse_unknown(&args, output) };
@@ -244,7 +245,8 @@ impl<'a> Runner<'a> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     fn read(&mut self, entry: &Entry, args: Args<'_>, output: &mut Vec<u8>) -> Step {
         let (mark, db) = (output.len(), self.session.db.get());
         let time = self.run_read(db, entry, args, output);
@@ -274,7 +276,8 @@ impl<'a> Runner<'a> {
         self.gateway.observed(&Ran { session: self.session, entry, args, db, time });
     }
 
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     fn run_read(
         &mut self,
         db: u16,

@@ -169,7 +169,8 @@ impl Registry {
     }
 
     /// The command that a request names, if there is one and the number of words fits.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub fn find(&self, args: &Args<'_>) -> Option<&Entry> {
         let packed = pack(&args[0]);
         let (last, number) = self.last.get();
