@@ -194,8 +194,13 @@ impl Directive {
     /// Whether backups include the directive: it can be set at run time and is not tied to the hosts,
     /// network or credentials of one deployment.
     pub fn is_backed_up(&self) -> bool {
-        const DEPLOYMENT: [&str; 4] =
-            ["tls-", "cluster-announce-", "cluster-node-timeout", "protected-mode"];
+        const DEPLOYMENT: [&str; 5] = [
+            "tls-",
+            "cluster-announce-",
+            "cluster-node-timeout",
+            "cluster-require-join",
+            "protected-mode",
+        ];
         self.when == When::Running
             && self.effect == Effect::Applies
             && !self.sensitive

@@ -611,3 +611,14 @@ fn a_restore_fails_if_two_keys_would_get_the_same_name() {
     files.restore("backup", &target, None, &["--rename", "a:=b:", "--rename", "b:=a:"]).success();
     assert_eq!(say(target.address(), "GET b:1"), "first");
 }
+
+#[test]
+fn a_standalone_node_still_serves_after_restoring_a_cluster_backup() {
+    let files = Files::new();
+    let source = Cluster::start(2, 1, &["--cluster-require-join", "yes"]);
+    call(&source.nodes, 0, &["SET", "key", "value"]);
+    files.backup("backup", &source.nodes[0]);
+    let target = Node::start(&[]);
+    files.restore("backup", &target, None, &[]).success();
+    assert_eq!(say(target.address(), "GET key"), "value");
+}
