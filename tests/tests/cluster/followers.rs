@@ -48,6 +48,12 @@ fn goes_round(redis: &Redis) {
 
     let third = cluster.followers_of(KEY).into_iter().find(|at| *at != first);
     let third = third.expect("there are three");
+    // A node waits only a second for entries that its replica already has, then sends a full copy.
+    let applied = |at: usize| {
+        quoris_tests::wire::info::<u64>(cluster.nodes[at].address(), "quoris_applied_index")
+    };
+    let target = applied(second);
+    wait::until("the follower has caught up", || (applied(third) >= target).then_some(()));
     follow(redis, &cluster.nodes[third]);
     write(cluster.nodes[second].address(), 5);
     becomes_equal(redis, &cluster.nodes[second]);
