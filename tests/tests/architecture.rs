@@ -128,6 +128,15 @@ fn the_deterministic_crates_are_no_std() {
     }
 }
 
+/// `loglevel debug` can only print events that were compiled in.
+#[test]
+fn release_builds_keep_debug_events() {
+    let features = cargo(&["tree", "--invert", "tracing", "--depth", "0", "-f", "{f}", "--locked"]);
+    for level in ["off", "error", "warn", "info"] {
+        assert!(!features.contains(&format!("max_level_{level}")), "{features}");
+    }
+}
+
 #[test]
 fn every_source_file_says_what_it_is() {
     let mut sources = Vec::new();
