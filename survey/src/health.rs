@@ -68,7 +68,7 @@ impl<'a> Group<'a> {
     }
 }
 
-/// What keeps a node from working as a replica, whatever the state of its peers. Completes a sentence
+/// The reason a node cannot work as a replica, whatever the state of its peers. Completes a sentence
 /// that starts with the node's name.
 pub fn local_problem(health: &NodeHealth) -> Option<String> {
     if let Some(fault) = health.shard.fault.as_ref().or(health.topology.fault.as_ref()) {

@@ -143,7 +143,7 @@ impl SyncTicket {
         SyncTicket { file, position, state, last: None }
     }
 
-    /// The same ticket, which raises the watermark to `last` when it has run.
+    /// Makes this ticket raise the watermark to `last` when it has run.
     pub(crate) fn ending_at(self, last: Option<(u64, u64)>, generation: Generation) -> SyncTicket {
         SyncTicket { last: last.map(|last| (last, generation)), ..self }
     }

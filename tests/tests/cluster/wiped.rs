@@ -19,7 +19,7 @@ pub(super) fn wipe(node: &mut Node) {
     fs::create_dir(node.data()).expect("the path is free");
 }
 
-/// What `cluster-cli log print` shows for all copies under `lost-writes/`.
+/// The output of `cluster-cli log print` for all copies under `lost-writes/`.
 pub(super) fn lost_writes(node: &Node) -> String {
     let copies = fs::read_dir(node.data().join("lost-writes")).into_iter().flatten().flatten();
     let print =

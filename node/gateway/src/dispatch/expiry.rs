@@ -26,7 +26,7 @@ impl Runner<'_> {
         Verdict::Here
     }
 
-    /// The same for a transaction without writes.
+    /// Decides whether a transaction without writes must wait for an expiry.
     pub(super) fn verdict_on_expiry_in(&mut self, transaction: &Transaction) -> Verdict {
         let sees_one = transaction.requests().any(|(_, request)| {
             let entry = self.gateway.registry.entry(request.number);

@@ -41,7 +41,7 @@ use crate::session::{Hold, ReplyMode, Session};
 /// A pipeline pauses when it has produced this much output, until that has been sent.
 pub(crate) const OUTPUT_PAUSE: usize = 1 << 20;
 
-/// The same limit before authentication, which also bounds the work done per turn.
+/// Bytes of pending output at which an unauthenticated connection pauses. Also bounds its work per turn.
 const UNAUTHENTICATED_OUTPUT_PAUSE: usize = 4 << 10;
 
 /// How far a connection got with its input.

@@ -27,7 +27,7 @@ impl Runner<'_> {
         self.if_there_is_room(verdict, entry, writes)
     }
 
-    /// The same for a command that is about to run, so that a read also waits for due expiries.
+    /// Routes a command that is about to run. A read also waits for due expiries.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn verdict_to_run(
