@@ -84,6 +84,29 @@ fn the_newest_redis_goes_on_at_another_node() {
     }
 }
 
+/// The replication ID changes with the leader, also for a replica that stays connected to one node.
+#[test]
+fn a_redis_replica_resumes_after_it_has_followed_through_a_leader_change() {
+    let redis = Redis::start(&[]);
+    let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
+    let (leader, followers) = (cluster.leader_of(KEY), cluster.followers_of(KEY));
+    let grouped = ask(cluster.nodes[leader].address(), "XGROUP CREATE stream group 0 MKSTREAM");
+    assert_eq!(text(&grouped.expect("the node answers")), "OK");
+    follow(&redis, &cluster.nodes[followers[0]]);
+    write(cluster.nodes[leader].address(), 5);
+    becomes_equal(&redis, &cluster.nodes[leader]);
+
+    cluster.nodes[leader].kill();
+    let leader = &cluster.nodes[cluster.leader_of(KEY)];
+    write(leader.address(), 5);
+    becomes_equal(&redis, leader);
+    ask(redis.address(), "CLIENT KILL TYPE master").expect("Redis answers");
+    write(leader.address(), 5);
+    becomes_equal(&redis, leader);
+    let log = cluster.nodes[followers[0]].log();
+    assert_eq!(log.matches("has its copy").count(), 1, "{log}");
+}
+
 #[test]
 fn who_follows_hears_what_is_published() {
     let cluster = Cluster::start(2, 1, &[]);

@@ -82,6 +82,11 @@ impl Feed {
         }
     }
 
+    /// The Raft term of the last entry. The ID changes with it.
+    pub fn term(&self) -> u64 {
+        self.terms.last().map_or(0, |last| last.number)
+    }
+
     /// The part of its IDs that all leaders share. Each new feed has another one.
     pub fn name(&self) -> &str {
         &self.name
@@ -100,8 +105,7 @@ impl Feed {
         if offset < since {
             return Standing::Strange;
         }
-        let last = self.terms.last().map_or(0, |last| last.number);
-        if number > last {
+        if number > self.term() {
             return Standing::Ahead;
         }
         let known = self.terms.iter().position(|it| it.number == number && it.draw == draw);

@@ -30,6 +30,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quoris_engine::Feed;
 use tokio::time::Instant;
 
 use self::backlog::Backlog;
@@ -56,6 +57,8 @@ pub(crate) struct Replicas {
     /// Who waits for a copy that has not begun.
     waiting: RefCell<Vec<Waiting>>,
     is_copying: Cell<bool>,
+    /// The Raft term in the current replication ID.
+    term: Cell<u64>,
     leading: Leading,
     /// Where the stream was, and the shard's log, at the last few seconds.
     marks: RefCell<VecDeque<(u64, u64)>>,
@@ -71,10 +74,14 @@ impl Replicas {
 impl Gateway {
     /// Sends what an entry has done to all who follow.
     pub(crate) fn feed_replicas(&self, told: &[u8]) {
+        let replicas = &self.replicas;
+        let term = self.shard.engine.borrow().feed().map_or(0, Feed::term);
+        if replicas.term.replace(term) != term {
+            self.disconnect_online_replicas();
+        }
         if told.is_empty() {
             return;
         }
-        let replicas = &self.replicas;
         replicas.backlog.borrow_mut().push(told);
         for session in &*replicas.followers.borrow() {
             let held_bytes = session.link.borrow_mut().as_mut().map(|link| link.hold(told));
@@ -84,6 +91,20 @@ impl Gateway {
                 None => {}
             }
         }
+    }
+
+    /// Makes replicas reconnect after a leader change, so that they learn the new replication ID before
+    /// they read the new leader's writes, as Redis does. Under the old ID, a later offset could also refer
+    /// to a lost log suffix, and the replica's next `PSYNC` would need a full resync.
+    #[cold]
+    fn disconnect_online_replicas(&self) {
+        self.replicas.followers.borrow_mut().retain(|session| {
+            let can_resume = session.link.borrow().as_deref().is_some_and(Link::has_to_speak);
+            if can_resume {
+                session.kill();
+            }
+            !can_resume
+        });
     }
 
     /// The stream has begun or ended, or there is another state: who follows has to begin anew.
@@ -97,6 +118,7 @@ impl Gateway {
         *replicas.backlog.borrow_mut() =
             end.map_or_else(Backlog::default, |end| Backlog::new(self.backlog_bytes(), end));
         replicas.marks.take();
+        replicas.term.set(self.shard.engine.borrow().feed().map_or(0, Feed::term));
         self.hear_messages();
     }
 
