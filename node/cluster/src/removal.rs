@@ -116,6 +116,8 @@ impl Cluster {
             tracing::error!("remember that this node was removed: {error}");
         }
         self.retire();
+        // Wakes the membership tasks, which let this node campaign again if its groups have no leader.
+        self.changes.send_replace(());
         self.turn(Turn::Topology);
     }
 

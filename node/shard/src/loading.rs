@@ -136,10 +136,11 @@ impl Loading {
     /// Watches over it, and ends with it.
     pub async fn run(shard: Rc<Shard>) {
         let loading = &shard.loading;
-        let mut told = Instant::now();
+        let (mut told, mut reported_bytes) = (Instant::now(), 0);
         while let Some(load) = loading.now(&shard) {
-            if told.elapsed() >= TELL {
-                told = Instant::now();
+            // Without a leader, nothing is applied and there is no progress to report.
+            if told.elapsed() >= TELL && load.loaded != reported_bytes {
+                (told, reported_bytes) = (Instant::now(), load.loaded);
                 tracing::info!(
                     "reading the data: {:.0} % of {} MB, {:.0} MB/s, {} s left",
                     load.percent(),

@@ -158,17 +158,15 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     });
     cluster.invite_at("127.0.0.6", new, &format!("SHARD {shard}"));
     wait::until("both vote", || (info(successor, "quoris_voters") == Some(2)).then_some(()));
-    // The subject here is addresses, so the voter change must be complete before the leader dies.
-    let completed = format!("members of group {shard}: ");
-    wait::until("the voter change is committed", || {
-        let log = cluster.nodes[3].log();
-        log.lines().any(|line| line.contains(&completed) && line.ends_with(" vote")).then_some(())
-    });
 
+    // The probe leaves the old leader with the longer log, so only it can win the next election.
+    cluster.nodes[4].terminate().expect("it is our child");
+    ask(cluster.nodes[3].address(), "CLUSTER HEALTH").expect("the leader answers");
     cluster.nodes[3].kill();
     wait::until("it is removed", || {
         (say(seed, &format!("CLUSTER FORGET {id}")) == "OK").then_some(())
     });
+    cluster.nodes[4].restart();
     wait::until("the successor knows", || {
         (!say(successor, "CLUSTER NODES").contains(&id)).then_some(())
     });
