@@ -48,6 +48,8 @@ pub struct Settings {
     pub out_of_memory: bool,
     /// `DEBUG SET-DISABLE-DENY-SCRIPTS`: scripts may call what is refused to them.
     pub scripts_call_all: bool,
+    /// A full sync from an upstream master has begun and not finished, so the data is incomplete.
+    pub sync_incomplete: bool,
 }
 
 impl Default for Settings {
@@ -71,13 +73,14 @@ impl Default for Settings {
             script_steps_max: 500_000_000,
             out_of_memory: false,
             scripts_call_all: false,
+            sync_incomplete: false,
         }
     }
 }
 
 impl Settings {
     /// All settings by name, as numbers; the names are kept in snapshots.
-    pub(crate) fn fields(&self) -> [(&'static str, u64); 18] {
+    pub(crate) fn fields(&self) -> [(&'static str, u64); 19] {
         [
             ("hash-compact-entries", self.hash_compact_entries.into()),
             ("hash-compact-value", self.hash_compact_value.into()),
@@ -97,6 +100,7 @@ impl Settings {
             ("script-steps-max", self.script_steps_max),
             ("out-of-memory", self.out_of_memory.into()),
             ("scripts-call-all", self.scripts_call_all.into()),
+            (Settings::SYNC_INCOMPLETE, self.sync_incomplete.into()),
         ]
     }
 
@@ -122,6 +126,7 @@ impl Settings {
             "script-steps-max" => self.script_steps_max = value,
             "out-of-memory" => self.out_of_memory = value > 0,
             "scripts-call-all" => self.scripts_call_all = value > 0,
+            Settings::SYNC_INCOMPLETE => self.sync_incomplete = value > 0,
             "databases" => self.databases = u16::try_from(value).ok().filter(|&n| n > 0)?,
             _ => {}
         }
@@ -156,6 +161,9 @@ impl Settings {
     /// The name under which `DEBUG` lets scripts call what is refused to them (`yes`, `no`).
     pub const SCRIPTS_CALL_ALL: &'static str = "scripts-call-all";
 
+    /// The name of [`Settings::sync_incomplete`] (`yes`, `no`).
+    pub const SYNC_INCOMPLETE: &'static str = "sync-incomplete";
+
     /// Changes the setting of one of the [`Settings::NAMES`]; false, and nothing has changed, if
     /// there is none of this name or the value is not one for it.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
@@ -187,6 +195,10 @@ impl Settings {
             }
             Settings::SCRIPTS_CALL_ALL => {
                 self.scripts_call_all = value == "yes";
+                return true;
+            }
+            Settings::SYNC_INCOMPLETE => {
+                self.sync_incomplete = value == "yes";
                 return true;
             }
             Settings::SEVERAL_SHARDS => {

@@ -75,14 +75,16 @@ impl Node {
             StartError::System { doing, source }
         })?;
         let stop = Stop::default();
+        let mut pending_settings =
+            PendingSettings::new(|name| config.given(name), cluster.is_single_shard());
+        if cluster.is_alone() {
+            pending_settings = pending_settings.discarding_incomplete_sync();
+        }
         let shard = Shard::new(quoris_shard::Parts {
             engine: empty_engine(identity.hash_seed),
             cluster: Rc::clone(&cluster),
             reclaim,
-            pending_settings: PendingSettings::new(
-                |name| config.given(name),
-                cluster.is_single_shard(),
-            ),
+            pending_settings,
             clock: Rc::clone(&world.clock),
             entropy: Rc::clone(&world.entropy),
             journal: Rc::clone(&world.journal),

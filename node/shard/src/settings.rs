@@ -48,6 +48,13 @@ impl PendingSettings {
         PendingSettings { open: RefCell::new(open), settled: Notify::new() }
     }
 
+    /// Also discards the data of a full sync that a crash interrupted. For a standalone node.
+    #[must_use]
+    pub fn discarding_incomplete_sync(mut self) -> Self {
+        self.open.get_mut().push((Settings::SYNC_INCOMPLETE, "no".to_owned()));
+        self
+    }
+
     /// Whether there are none, so that a leader may serve.
     #[inline]
     pub fn are_settled(&self) -> bool {
@@ -140,6 +147,10 @@ fn payload(wishes: &[(&'static str, String)], settings: &Settings) -> Option<Byt
         words.extend([name.as_bytes(), value.as_bytes()]);
     }
     let mut out = Vec::new();
+    if words.contains(&Settings::SYNC_INCOMPLETE.as_bytes()) {
+        tracing::warn!("discarding the partial data of an interrupted REPLICAOF full sync");
+        out = crate::dump::intake::clear(false);
+    }
     encode_command(&mut out, words.iter().copied());
     (words.len() > 1).then(|| out.into())
 }

@@ -96,3 +96,17 @@ fn a_file_that_breaks_off_leaves_nothing() {
     drop(master);
     until_it_says(node, "DBSIZE", "0");
 }
+
+#[test]
+fn a_crash_during_the_full_sync_leaves_nothing() {
+    let mut node = Node::start(&[]);
+    let _master = scripted_master(node.address());
+    until_it_says(node.address(), "INFO", "db0:keys=1");
+    node.kill();
+    node.restart();
+    assert_eq!(say(node.address(), "EXISTS k"), "0");
+    assert_eq!(say(node.address(), "SET later v"), "OK");
+    node.kill();
+    node.restart();
+    assert_eq!(say(node.address(), "DBSIZE"), "1");
+}

@@ -169,6 +169,9 @@ impl<'a> Master<'a> {
             return Err(Broken::Data("it is older than Redis 7.0: see cluster-cli import".into()));
         }
         check_alone(self.gateway)?;
+        if !self.gateway.shard.pending_settings.are_settled() {
+            return Err(Broken::Link("this node is still starting".into()));
+        }
         self.gateway.upstream.link.set(Some(Link::Syncing));
         let (mut intake, mut piece) = (Intake::begin(&self.gateway.shard), vec![0; PIECE_BYTES]);
         intake.take(&magic).await.map_err(Broken::Data)?;

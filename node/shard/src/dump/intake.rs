@@ -5,22 +5,34 @@
 
 use std::rc::Rc;
 
-use bytes::Bytes;
+use quoris_engine::Settings;
 use quoris_engine::snapshot::Unpacker;
+use quoris_resp::encode_command;
 
 use super::writes::Cutter;
 use crate::Shard;
 use crate::migration::Fate;
 
-/// Removes all keys and functions.
-const CLEAR: Bytes = Bytes::from_static(
-    b"*2\r\n$8\r\nFLUSHALL\r\n$5\r\nASYNC\r\n*2\r\n$8\r\nFUNCTION\r\n$5\r\nFLUSH\r\n",
-);
+/// Requests that remove all keys and functions, and set [`Settings::sync_incomplete`].
+pub(crate) fn clear(sync_incomplete: bool) -> Vec<u8> {
+    let mut requests = Vec::new();
+    encode_command(&mut requests, [&b"FLUSHALL"[..], b"ASYNC"].into_iter());
+    encode_command(&mut requests, [&b"FUNCTION"[..], b"FLUSH"].into_iter());
+    set_incomplete(&mut requests, sync_incomplete);
+    requests
+}
+
+fn set_incomplete(requests: &mut Vec<u8>, is_incomplete: bool) {
+    let words =
+        ["quoris.setting", Settings::SYNC_INCOMPLETE, if is_incomplete { "yes" } else { "no" }];
+    encode_command(requests, words.map(str::as_bytes).into_iter());
+}
 
 /// The longest write or transaction. An entry holds twice as much.
 const WRITE_BYTES_MAX: usize = 1 << 30;
 
 /// Takes in a file with all keys, and then writes. Dropped before the file has ended, it leaves nothing.
+/// If the process dies before then, the node discards the partial data when it restarts.
 pub struct Intake {
     shard: Rc<Shard>,
     /// While the file is coming.
@@ -31,7 +43,7 @@ pub struct Intake {
 impl Intake {
     /// Empties the shard, which this node leads.
     pub fn begin(shard: &Rc<Shard>) -> Intake {
-        shard.put_and(CLEAR, drop);
+        shard.put_and(clear(true).into(), drop);
         Intake {
             shard: Rc::clone(shard),
             file: Some(Unpacker::default()),
@@ -63,6 +75,9 @@ impl Intake {
         }
         let db = file.stream_db();
         self.write(&requests).await?;
+        requests.clear();
+        set_incomplete(&mut requests, false);
+        self.put(requests).await?;
         (self.file, self.cutter) = (None, Cutter::at(offset, db));
         Ok(())
     }
@@ -89,6 +104,10 @@ impl Intake {
         if self.applied() == before {
             return Ok(());
         }
+        self.put(payload).await
+    }
+
+    async fn put(&self, payload: Vec<u8>) -> Result<(), String> {
         match self.shard.put(payload.into()).await {
             Fate::Done => Ok(()),
             Fate::Refused => Err(self.shard.replay_error.take().unwrap_or_default()),
@@ -100,7 +119,7 @@ impl Intake {
 impl Drop for Intake {
     fn drop(&mut self) {
         if self.file.is_some() {
-            self.shard.put_and(CLEAR, drop);
+            self.shard.put_and(clear(false).into(), drop);
         }
     }
 }

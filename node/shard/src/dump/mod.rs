@@ -8,7 +8,7 @@
 //! The same two things, a file and writes behind it, may come from a server that runs: [`Intake`].
 
 mod files;
-mod intake;
+pub(crate) mod intake;
 mod writes;
 
 use std::path::{Path, PathBuf};
