@@ -30,7 +30,7 @@ use crate::{
     output::{say, show, tell},
     plan::{self, random_bytes},
     progress::Progress,
-    recruit::{Found, inspect},
+    recruit::{Found, Recruit, ask_all, inspect},
     survey,
     table::counted,
     wire::{Connection, Read},
@@ -74,6 +74,7 @@ pub async fn run(args: &Create) -> Outcome {
             return Ok(());
         }
         if !args.consent.dry_run {
+            reconnect(&nodes, password).await?;
             let mut progress = Progress::new(args.output.json);
             wait_until_healthy(&nodes, password, Instant::now() + args.timeout, &mut progress)
                 .await?;
@@ -116,6 +117,7 @@ pub async fn form(
     let (found, nodes) = inspect(nodes, password).await?;
     let Some(candidates) = found.candidates(replicas)? else {
         resume(&found, password).await?;
+        reconnect(&nodes, password).await?;
         wait_until_healthy(&nodes, password, Instant::now() + timeout, progress).await?;
         return Ok(Formed::Already);
     };
@@ -131,6 +133,20 @@ async fn resume(found: &Found, password: Option<&str>) -> Outcome {
     for node in missing {
         let home = view.home_of(&node.id()).expect("the plan has exactly the named nodes");
         deliver_plan(&mut client, node, Home::Shard(&view.shards[home].id)).await?;
+    }
+    Ok(())
+}
+
+/// Gives the first node the current bus addresses of the others, in case they have all changed since the
+/// cluster was formed. The nodes learn the remaining addresses from each other.
+async fn reconnect(nodes: &[Endpoint], password: Option<&str>) -> Outcome {
+    let recruits = ask_all(nodes, password).await?;
+    let mut first = Connection::open(&nodes[0], password).await?;
+    for Recruit { candidate, .. } in &recruits[1..] {
+        let (port, bus_port) = (candidate.place.port, candidate.place.bus_port);
+        let (port, bus_port) = (port.to_string(), bus_port.to_string());
+        // A failure is reported by the health check that follows.
+        let _ = first.call(&["CLUSTER", "MEET", &candidate.place.host, &port, &bus_port]).await;
     }
     Ok(())
 }

@@ -151,7 +151,8 @@ pub async fn newcomers(
     Ok(recruits)
 }
 
-async fn ask_all(nodes: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Recruit>> {
+/// Inspects all nodes, and waits briefly for those that are restarting.
+pub async fn ask_all(nodes: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Recruit>> {
     let mut named = BTreeSet::new();
     if let Some(node) = nodes.iter().find(|node| !named.insert(*node)) {
         return Err(Failure::refused(format!("{node} is named twice; name each node once")));

@@ -107,6 +107,7 @@ impl Operator<'_> {
     async fn run_once(&mut self) -> Outcome {
         let mut deadline = Instant::now() + PATIENCE;
         let mut backoff = crate::retry::backoff();
+        let mut reported = String::new();
         let mut settled = Instant::now() + SETTLE_TIMEOUT;
         loop {
             match self.turn().await {
@@ -122,7 +123,14 @@ impl Operator<'_> {
                     return Err(failure);
                 }
                 Err(failure) if Instant::now() >= deadline => return Err(failure),
-                Ok(Some(Idle::Unhealthy(_))) | Err(_) => sleep(backoff.next_delay()).await,
+                Ok(Some(Idle::Unhealthy(failure))) | Err(failure) => {
+                    let text = format!("retrying: {failure}");
+                    if text != reported {
+                        tell(&text);
+                        reported = text;
+                    }
+                    sleep(backoff.next_delay()).await;
+                }
             }
         }
     }

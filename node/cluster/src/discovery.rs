@@ -151,6 +151,28 @@ impl Cluster {
         }
     }
 
+    /// Tests whether an unreachable peer listens at the bus address `address`, and uses the address for it
+    /// if so. Returns whether any peer is now reached there. This restores contact when all nodes have
+    /// changed their addresses at once.
+    pub async fn reconnect_at(&self, address: SocketAddr) -> bool {
+        let (address, limit) = (address.to_string(), self.timing().handshake_timeout());
+        let peers = self.others().iter().map(NodeId::raft_id).collect::<Vec<_>>();
+        let (reachable, missing): (Vec<_>, Vec<_>) =
+            peers.into_iter().partition(|node| self.addresses.is_reachable(*node) == Some(true));
+        if reachable.iter().any(|node| self.addresses.bus_address(*node).as_ref() == Some(&address))
+        {
+            return true;
+        }
+        for node in missing {
+            if let Ok(address) = self.test_address(node, address.clone(), limit).await {
+                self.addresses.switch_to(node, address);
+                self.peers().retry_now(node);
+                return true;
+            }
+        }
+        false
+    }
+
     /// Starts testing the candidates of `node`, if it has any and the backoff allows it.
     fn search(self: &Rc<Self>, node: RaftId) {
         let (candidates, now) = (self.addresses.candidates(node), Instant::now());

@@ -14,7 +14,9 @@ use crate::{
 const LISTED_MAX: usize = 5;
 
 const BUS_HINT: &str = "Check that the announced bus ports are open between the nodes, and that all \
-                        nodes have the same cluster secret and tls-cluster setting.";
+                        nodes have the same cluster secret and tls-cluster setting. If all nodes have \
+                        changed their addresses, send one of them CLUSTER MEET with the new address of \
+                        each other node.";
 
 /// Evaluates the shards, the topology group and the bus.
 pub fn judge(survey: &Survey) -> Vec<Finding> {
@@ -81,7 +83,9 @@ fn cannot_commit(
         return Finding::broken(
             format!("{name} has lost its majority: {answering} of {size} voters answer"),
             format!(
-                "{effect} {restart}No node can be added, removed or replaced until the quorum is back."
+                "{effect} {restart}No node can be added, removed or replaced until the quorum is back. \
+                 If the directories are lost, keep those that remain, create a new cluster and restore \
+                 the latest backup into it."
             ),
         );
     }

@@ -141,7 +141,7 @@ fn restart_with(node: &mut Node, arguments: &[&str]) {
 fn create_fails_and_all_views_report_a_firewalled_bus() {
     let closed = [(); 3].map(|()| free_port().to_string());
     let start = |port: &String| start_with_admin(&["--cluster-announce-bus-port", port]);
-    let (nodes, admins): (Vec<Node>, Vec<u16>) = closed.iter().map(start).unzip();
+    let (mut nodes, admins): (Vec<Node>, Vec<u16>) = closed.iter().map(start).unzip();
     // A slow machine can time out before the nodes have restarted as members; `create` can be rerun.
     wait::until("create names the unreachable bus addresses", || {
         let create = tool_on_all(&["create", "--yes", "--timeout", "3"], &nodes);
@@ -156,6 +156,14 @@ fn create_fails_and_all_views_report_a_firewalled_bus() {
     }
     assert!(!tool_on_all(&["top", "--once"], &nodes[..1]).success().contains("healthy"));
     wait_for_readiness(admins[1], "/readyz", 503);
+
+    // No node knows a working address of any other, so `create` has to reconnect them.
+    for node in &mut nodes {
+        node.kill();
+        node.set_arguments(&TIMEOUT);
+    }
+    nodes.iter_mut().for_each(Node::restart);
+    tool_on_all(&["create", "--yes"], &nodes).success();
 }
 
 #[test]

@@ -65,7 +65,8 @@ pub(super) const INVITE: NodeCommand = NodeCommand::new(
 /// CLUSTER MEET ip port [cluster-bus-port]
 pub(super) const MEET: NodeCommand = NodeCommand::new(
     admin("meet", "3.0.0", "Makes this empty node a new shard of the cluster that a node is in.")
-        .differs("Only the node that joins can be sent it.")
+        .differs("A new node is added by sending the command to that node. On a member, the command only \
+             reconnects to another member that has moved to the address.")
         .sub_args(&[string("ip"), integer("port"), integer("cluster-bus-port").optional()]),
     meet,
 );
@@ -260,19 +261,27 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
         return Err(refused(format!("Invalid TCP bus port specified: {}", text(4))));
     }
     let host = text(2);
-    let is_address = host.parse::<std::net::IpAddr>().is_ok();
-    let Some(port) = u16::try_from(port).ok().filter(|port| is_address && *port != 0) else {
+    let ip = host.parse::<std::net::IpAddr>().ok();
+    let Some((ip, port)) = ip.zip(u16::try_from(port).ok().filter(|port| *port != 0)) else {
         return Err(refused(format!("Invalid node address specified: {host}:{port}")));
     };
+    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     if !cluster.formation().is_alone() || !cluster.is_alone() {
-        return Err(NOT_ALONE);
+        let bus_port = if args.len() > 4 { number(4) } else { Some(i64::from(port) + 10_000) };
+        let bus_port = bus_port.and_then(|port| u16::try_from(port).ok()).ok_or(NOT_ALONE)?;
+        return Ok(Outcome::Later(Box::pin(async move {
+            if !gateway.cluster().reconnect_at((ip, bus_port).into()).await {
+                return Err(NOT_ALONE);
+            }
+            gateway.reply(&session, |reply| reply.simple("OK"));
+            Ok(())
+        })));
     }
     // Before the others count on it.
     if cx.gateway.shard.key_count() > 0 {
         return Err(NOT_EMPTY);
     }
     let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Later(Box::pin(async move {
         let local = session.local.ip().to_canonical().to_string();
         let plan = ask_for_invitation(&gateway, format!("{host}:{port}"), local).await?;
