@@ -16,12 +16,12 @@ pub struct Downgraded {
     pub had_producers: bool,
 }
 
-/// Converts a payload to the format of Redis 7.0.
+/// Converts a payload to the format of Redis 7.0, decompressing at most `limit` bytes.
 ///
 /// # Errors
 /// If the payload is invalid, or [`RdbError::Unsupported`] if the conversion would lose data.
-pub fn downgrade(payload: &[u8]) -> Result<Downgraded, RdbError> {
-    let (loaded, _) = restore(payload, &Rebuild::new(&KeyHasher::new([0; 16])), usize::MAX)?;
+pub fn downgrade(payload: &[u8], limit: usize) -> Result<Downgraded, RdbError> {
+    let (loaded, _) = restore(payload, &Rebuild::new(&KeyHasher::new([0; 16])), limit)?;
     let entry = Entry::new(b"", Content::Owned(loaded.value), None);
     let had_producers = match entry.value() {
         ValueRef::Set(set) if set.earliest_ms().is_some() => {

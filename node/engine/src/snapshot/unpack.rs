@@ -32,6 +32,8 @@ pub struct Unpacker {
     stream_db: u16,
     /// Requests that the last record produced in addition to its first one.
     extra_requests: usize,
+    /// The most bytes that decompression may produce in one call.
+    expansion_max: usize,
 }
 
 impl Default for Unpacker {
@@ -52,11 +54,17 @@ impl Default for Unpacker {
             skipped: Skipped::default(),
             stream_db: 0,
             extra_requests: 0,
+            expansion_max: usize::MAX,
         }
     }
 }
 
 impl Unpacker {
+    /// Makes later calls fail with [`RdbError::TooLarge`] if they would decompress more than `bytes`.
+    pub fn limit_expansion(&mut self, bytes: usize) {
+        self.expansion_max = bytes;
+    }
+
     /// Takes the next bytes, and appends the requests that they complete. Returns how many those are.
     ///
     /// # Errors
@@ -96,9 +104,10 @@ impl Unpacker {
 
     fn unpack(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
         let rest = core::mem::take(&mut self.rest);
-        let (mut read, mut count) = (0, 0);
+        let (mut read, mut count, mut expansion_left) = (0, 0, self.expansion_max);
         while !self.is_complete {
             let mut input = Input::new(&rest[read..]);
+            input.expansion_left = expansion_left;
             match self.next(&mut input, requests) {
                 Ok(made) => count += usize::from(made) + core::mem::take(&mut self.extra_requests),
                 Err(RdbError::Truncated) => break,
@@ -107,7 +116,7 @@ impl Unpacker {
             let end = rest.len() - input.len();
             self.position += (end - read) as u64;
             self.checksum = crc64(self.checksum, &rest[read..end]);
-            read = end;
+            (read, expansion_left) = (end, input.expansion_left);
         }
         if !self.is_complete {
             self.rest.extend_from_slice(&rest[read..]);

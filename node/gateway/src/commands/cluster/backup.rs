@@ -185,6 +185,7 @@ fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
         Some(Copying::In(unpacker)) => unpacker,
         _ => Box::default(),
     };
+    unpacker.limit_expansion(cx.gateway.shard.request_bytes_max());
     let (piece, mut requests) = (&args[2], Vec::new());
     let taken = if piece.is_empty() {
         unpacker.finish(&mut requests)
