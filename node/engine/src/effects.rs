@@ -144,6 +144,8 @@ pub struct Effects {
     pub(crate) charged_before: u64,
     /// Bytes left in its budget, if it has one.
     pub(crate) budget: Option<u64>,
+    /// The memory limit of its scripts in bytes, if the leader has set one.
+    pub(crate) script_memory_limit: Option<usize>,
     /// The time to which the entry set the shard's time back, if it did.
     pub time_reset_ms: Option<u64>,
     pub(crate) notes: Notes,

@@ -149,7 +149,7 @@ impl Gateway {
         let mut registry = Registry::new(commands::FAMILIES);
         registry.renamed =
             Renamed::new(config.renamed_commands(), registry.table()).map_err(BadUsers)?;
-        let scripts = Scripts::new();
+        let scripts = Scripts::new(Rc::downgrade(&shard));
         scripts.attach(&mut shard.engine.borrow_mut(), registry.catalogue());
         let users = Users::new(&config, &registry)?;
         let routes: Rc<dyn Routes> = shard.cluster().clone();

@@ -7,36 +7,42 @@
 use mlua::{Lua, Value};
 
 use crate::libraries::Answer;
-use crate::machine::MEMORY_BYTES_MAX;
+use crate::meter::Meter;
 
-/// A byte string under construction that never grows beyond [`MEMORY_BYTES_MAX`].
-#[derive(Default)]
-pub(crate) struct Buffer(Vec<u8>);
+/// A byte string under construction that never grows beyond the script's memory limit.
+pub(crate) struct Buffer {
+    bytes: Vec<u8>,
+    limit: usize,
+}
 
 impl Buffer {
+    pub(crate) fn new(meter: &Meter) -> Self {
+        Buffer { bytes: Vec::new(), limit: meter.memory_limit.get() }
+    }
+
     /// Appends `bytes`.
     ///
     /// # Errors
     /// "not enough memory" if the result would exceed the limit. Nothing is allocated in that case.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> Answer<()> {
-        let needed = self.0.len() + bytes.len();
-        if needed > self.0.capacity() {
-            if needed > MEMORY_BYTES_MAX {
+        let needed = self.bytes.len() + bytes.len();
+        if needed > self.bytes.capacity() {
+            if needed > self.limit {
                 return Err("not enough memory".into());
             }
-            let capacity = needed.next_power_of_two().clamp(64, MEMORY_BYTES_MAX);
-            self.0.reserve_exact(capacity - self.0.len());
+            let capacity = needed.next_power_of_two().max(64).min(self.limit);
+            self.bytes.reserve_exact(capacity - self.bytes.len());
         }
-        self.0.extend_from_slice(bytes);
+        self.bytes.extend_from_slice(bytes);
         Ok(())
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
     }
 
     /// Copies the contents into the interpreter, where they count against the script's limit.
     pub(crate) fn into_value(self, lua: &Lua) -> Answer<Value> {
-        Ok(Value::String(lua.create_string(self.0)?))
+        Ok(Value::String(lua.create_string(self.bytes)?))
     }
 }

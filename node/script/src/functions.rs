@@ -3,7 +3,7 @@
 use mlua::{LuaString, Result as LuaResult, Table, Value};
 use quoris_engine::scripting::{Registered, ScriptFlags};
 
-use crate::machine::{MEMORY_BYTES_MAX, Outcome};
+use crate::machine::Outcome;
 use crate::meter::Ending;
 use crate::replies::string;
 
@@ -12,9 +12,12 @@ const TOO_LARGE: &str = "ERR the library needs more memory than a script may hav
 const UNKNOWN: &str = "ERR unknown error";
 
 /// The functions, or what the library did wrong.
-pub(crate) fn registered(outcome: &Outcome) -> Result<Vec<Registered>, String> {
+pub(crate) fn registered(
+    outcome: &Outcome,
+    memory_limit: usize,
+) -> Result<Vec<Registered>, String> {
     match outcome {
-        Outcome::Returned(Value::Table(list)) if description_bytes(list) > MEMORY_BYTES_MAX => {
+        Outcome::Returned(Value::Table(list)) if description_bytes(list) > memory_limit => {
             Err(TOO_LARGE.into())
         }
         Outcome::Returned(Value::Table(list)) => all(list).map_err(|error| error.to_string()),

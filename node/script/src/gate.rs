@@ -22,7 +22,6 @@ use quoris_engine::Args;
 use quoris_resp::{Span, format_double};
 
 use crate::entrance::{Called, Entrance, Left};
-use crate::machine::MEMORY_BYTES_MAX;
 use crate::meter::{BYTES_PER_STEP, CALL_STEPS, Ending, Meter};
 use crate::number;
 use crate::recorder::Recorder;
@@ -215,7 +214,7 @@ unsafe fn ask(state: *mut lua_State, visit: &mut Visit<'_, '_>, kind: isize) -> 
             return Said::Refused(BAD_ARGUMENT);
         }
         spans.push(Span { start, len: bytes.len() as u32 - start });
-        if bytes.len() > MEMORY_BYTES_MAX {
+        if bytes.len() > visit.meter.memory_limit.get() {
             visit.meter.end(Ending::Memory);
             return Said::Ended;
         }

@@ -15,7 +15,9 @@
 use std::rc::Rc;
 
 use mlua::{Table, Value};
-use quoris_engine::scripting::{Calls, Parameters, Part, Registered, Script, ScriptHost};
+use quoris_engine::scripting::{
+    Calls, MEMORY_LIMIT_MAX, Parameters, Part, Registered, Script, ScriptHost,
+};
 use quoris_engine::{CommandError, error::Result};
 use quoris_resp::Writer;
 
@@ -35,6 +37,7 @@ pub struct LuaHost {
     terms: Terms,
     /// Room for what commands answer.
     record: Record,
+    memory_limit: usize,
 }
 
 impl Default for LuaHost {
@@ -56,7 +59,7 @@ impl LuaHost {
     }
 
     fn on(terms: Terms) -> Self {
-        LuaHost { shared: None, terms, record: Record::default() }
+        LuaHost { shared: None, terms, record: Record::default(), memory_limit: MEMORY_LIMIT_MAX }
     }
 
     /// The same with another budget of steps. All replicas of a shard have to have the same.
@@ -69,18 +72,36 @@ impl LuaHost {
 
     /// The shared interpreter, which is made when it is first needed.
     fn shared(&mut self) -> &mut Machine {
-        let terms = &self.terms;
-        self.shared.get_or_insert_with(|| new_machine(false, terms))
+        let (terms, limit) = (&self.terms, self.memory_limit);
+        self.shared.get_or_insert_with(|| new_machine(false, terms, limit))
     }
 }
 
-fn new_machine(is_exact: bool, terms: &Terms) -> Machine {
-    Machine::new(is_exact, terms.clone())
-        .expect("the prelude runs, and there is no limit on memory yet")
+fn new_machine(is_exact: bool, terms: &Terms, memory_limit: usize) -> Machine {
+    let machine = Machine::new(is_exact, terms.clone())
+        .expect("the prelude runs, and there is no limit on memory yet");
+    machine.meter.memory_limit.set(memory_limit);
+    machine
 }
 
 impl ScriptHost for LuaHost {
+    fn set_memory_limit(&mut self, bytes: usize) {
+        self.memory_limit = bytes;
+        // Strings that the shared interpreter already holds cost a script nothing. They must not let
+        // it finish here when it would exceed the limit in a fresh interpreter.
+        self.shared.take_if(|shared| shared.memory_bytes() > bytes / 2);
+        if let Some(shared) = &self.shared {
+            shared.meter.memory_limit.set(bytes);
+        }
+    }
+
     fn compile(&mut self, script: &Rc<Script>) -> Result<(), String> {
+        // The compiler runs without a memory limit, and Lua 5.1's lexer overflows on a long bracket
+        // of a gigabyte (CVE-2025-46819). `loadstring` is bounded by the calling script's limit.
+        let source_max = self.memory_limit / 4;
+        if script.source.len() > source_max {
+            return Err(format!("the source is longer than {source_max} bytes"));
+        }
         match self.shared().compile(script) {
             Ok(_) => Ok(()),
             Err(mlua::Error::SyntaxError { message, .. }) => Err(message),
@@ -89,10 +110,11 @@ impl ScriptHost for LuaHost {
     }
 
     fn load(&mut self, library: &Rc<Script>) -> Result<Vec<Registered>, String> {
+        let limit = self.memory_limit;
         let shared = self.shared();
         let outcome = shared.load(library).unwrap_or(Outcome::Ended(Ending::Memory));
         if !matches!(outcome, Outcome::Ended(Ending::Memory)) {
-            let loaded = functions::registered(&outcome);
+            let loaded = functions::registered(&outcome, limit);
             drop(outcome);
             if shared.rest().is_err() {
                 self.shared = None;
@@ -100,8 +122,8 @@ impl ScriptHost for LuaHost {
             return loaded;
         }
         self.shared = None;
-        let outcome = new_machine(true, &self.terms).load(library);
-        functions::registered(&outcome.unwrap_or(Outcome::Ended(Ending::Memory)))
+        let outcome = new_machine(true, &self.terms, self.memory_limit).load(library);
+        functions::registered(&outcome.unwrap_or(Outcome::Ended(Ending::Memory)), limit)
     }
 
     fn run(
@@ -112,9 +134,9 @@ impl ScriptHost for LuaHost {
         reply: &mut Writer<'_>,
     ) -> Result {
         self.record.clear();
-        let LuaHost { shared, terms, record } = self;
-        let mut recorder = Recorder::new(calls, record);
-        let shared = shared.get_or_insert_with(|| new_machine(false, terms));
+        let LuaHost { shared, terms, record, memory_limit } = self;
+        let mut recorder = Recorder::new(calls, record, *memory_limit);
+        let shared = shared.get_or_insert_with(|| new_machine(false, terms, *memory_limit));
         let outcome = shared.run(script, parameters, &mut recorder);
         let outcome = outcome.unwrap_or(Outcome::Ended(Ending::Memory));
         if !matches!(outcome, Outcome::Ended(Ending::Memory)) {
@@ -128,7 +150,7 @@ impl ScriptHost for LuaHost {
         // What the script held goes first.
         self.shared = None;
         recorder.rewind();
-        let mut own = new_machine(true, &self.terms);
+        let mut own = new_machine(true, &self.terms, self.memory_limit);
         let outcome = own.run(script, parameters, &mut recorder);
         let outcome = outcome.unwrap_or(Outcome::Ended(Ending::Memory));
         conclude(&own, script, &outcome, recorder.calls(), reply)

@@ -20,16 +20,8 @@ use crate::watch::Watch;
 use crate::{api, libraries, math, strings};
 
 const PRELUDE: &str = include_str!("prelude.lua");
-/// The most that a script may hold at once.
-pub(crate) const MEMORY_BYTES_MAX: usize = 256 << 20;
-/// How much a script may allocate in an interpreter that others have used.
-const SHARED_BYTES_MAX: usize = 32 << 20;
 /// The most text of scripts that are kept compiled.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
-/// The longest script or library. The compiler runs without a memory limit, and Lua 5.1's lexer
-/// overflows on a long bracket of a gigabyte (CVE-2025-46819). `loadstring` is bounded by the memory
-/// limit of the calling script instead.
-const SOURCE_BYTES_MAX: usize = 64 << 20;
 /// Error messages that Lua creates outside a protected call, where a failed allocation terminates the
 /// process. Strings are interned, so creating one that already exists allocates nothing.
 const UNPROTECTED_MESSAGES: [&str; 3] =
@@ -128,10 +120,6 @@ impl Machine {
     }
 
     fn compile_new(&mut self, script: &Script) -> Result<Anchor> {
-        if script.source.len() > SOURCE_BYTES_MAX {
-            let message = format!("the source is longer than {SOURCE_BYTES_MAX} bytes");
-            return Err(mlua::Error::SyntaxError { message, incomplete_input: false });
-        }
         let name = if script.part == Part::Whole { "@user_script" } else { "@user_function" };
         let chunk = self.lua.load(script.program()).set_name(name);
         let function = chunk.set_mode(ChunkMode::Text).into_function()?;
@@ -168,7 +156,7 @@ impl Machine {
         let budget = own.unwrap_or_else(shared);
         self.meter.begin(seed, budget);
         self.watch.begin(pauses.cloned(), self.lua.used_memory());
-        let allowed = if self.meter.is_exact { MEMORY_BYTES_MAX } else { SHARED_BYTES_MAX };
+        let allowed = self.allowed_bytes();
         let name = match &script.part {
             Part::Function(name) => Some(&**name),
             Part::Whole | Part::Library => None,
@@ -199,7 +187,7 @@ impl Machine {
         self.watch.begin(None, self.lua.used_memory());
         self.entrance.restart_count();
         self.entrance.unsettle();
-        let allowed = if self.meter.is_exact { MEMORY_BYTES_MAX } else { SHARED_BYTES_MAX };
+        let allowed = self.allowed_bytes();
         self.lua.set_memory_limit(self.lua.used_memory() + allowed)?;
         let ran = self.load.call::<(bool, Value)>(program);
         self.lua.set_memory_limit(0)?;
@@ -209,6 +197,12 @@ impl Machine {
             (None, Ok((false, value @ Value::Table(_)))) => Outcome::Failed(value),
             (None, Ok((false, _)) | Err(_)) => Outcome::Ended(Ending::Memory),
         })
+    }
+
+    /// Bytes that a script may allocate here. The shared interpreter allows only a fraction of the limit.
+    fn allowed_bytes(&self) -> usize {
+        let limit = self.meter.memory_limit.get();
+        if self.meter.is_exact { limit } else { limit / 8 }
     }
 
     /// How many bytes it holds.

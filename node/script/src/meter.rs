@@ -8,6 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use quoris_engine::scripting::MEMORY_LIMIT_MAX;
 use quoris_resp::Protocol;
 
 use crate::libraries::JsonSettings;
@@ -38,6 +39,8 @@ pub(crate) enum Ending {
 pub(crate) struct Meter {
     budget: Cell<i64>,
     left: Cell<i64>,
+    /// Bytes; see [`quoris_engine::scripting::memory_limit`].
+    pub memory_limit: Cell<usize>,
     ending: Cell<Option<Ending>>,
     /// Source and line at which it was killed.
     killed_at: RefCell<Option<(String, usize)>>,
@@ -58,6 +61,7 @@ impl Meter {
         Meter {
             budget: Cell::new(STEPS_MAX),
             left: Cell::new(STEPS_MAX),
+            memory_limit: Cell::new(MEMORY_LIMIT_MAX),
             ending: Cell::new(None),
             killed_at: RefCell::default(),
             random: Cell::new(0),

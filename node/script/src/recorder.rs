@@ -7,13 +7,6 @@ use quoris_engine::Args;
 use quoris_engine::scripting::Calls;
 use quoris_resp::Protocol;
 
-/// The most bytes of replies that are remembered. A script that gets more of them begins again in an
-/// interpreter of its own, where it is not stopped any more.
-const REPLIES_BYTES_MAX: usize = 256 << 20;
-/// The most bytes that it may hand to commands, which may keep them: messages to publish are kept
-/// until the entry is over.
-const REQUESTS_BYTES_MAX: usize = 1 << 30;
-
 /// How many bytes of room for replies are kept from one script to the next.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
@@ -45,12 +38,16 @@ pub(crate) struct Recorder<'c> {
     is_last: bool,
     /// Bytes of all commands that have run.
     requested: usize,
+    /// The script's memory limit in bytes. After more replies than this, it restarts in a fresh
+    /// interpreter, where replies are not recorded. Its commands may total four times as much: published
+    /// messages are kept until the entry has been applied.
+    limit: usize,
 }
 
 impl<'c> Recorder<'c> {
     /// For a script that begins; the record is empty.
-    pub(crate) fn new(calls: &'c mut dyn Calls, record: &'c mut Record) -> Self {
-        Recorder { calls, record, had: 0, is_last: false, requested: 0 }
+    pub(crate) fn new(calls: &'c mut dyn Calls, record: &'c mut Record, limit: usize) -> Self {
+        Recorder { calls, record, had: 0, is_last: false, requested: 0, limit }
     }
 
     /// The script begins again for the last time, and gets the same replies until it comes further
@@ -64,11 +61,11 @@ impl<'c> Recorder<'c> {
         let start = self.had.checked_sub(1).map_or(0, |last| self.record.ends[last]);
         if self.had == self.record.ends.len() {
             self.requested += args.from(0).map(<[u8]>::len).sum::<usize>();
-            if self.requested > REQUESTS_BYTES_MAX {
+            if self.requested > 4 * self.limit {
                 return None;
             }
             self.record.replies.truncate(start);
-            self.calls.call(args, protocol, &mut self.record.replies);
+            self.calls.call(args, protocol, self.limit, &mut self.record.replies);
             if self.is_last {
                 return Some(start..self.record.replies.len());
             }
@@ -76,7 +73,7 @@ impl<'c> Recorder<'c> {
         }
         self.had += 1;
         let end = self.record.ends[self.had - 1];
-        (self.is_last || end <= REPLIES_BYTES_MAX).then_some(start..end)
+        (self.is_last || end <= self.limit).then_some(start..end)
     }
 
     pub(crate) fn reply(&self, range: Range<usize>) -> &[u8] {

@@ -6,7 +6,6 @@ use mlua::{LuaString, Result, Table, Value};
 use quoris_engine::scripting::Calls;
 use quoris_resp::{Protocol, Writer};
 
-use crate::machine::MEMORY_BYTES_MAX;
 use crate::meter::{Ending, Meter};
 
 /// How deep tables may be nested: enough for every reader, and no danger to the stack.
@@ -43,7 +42,7 @@ type Said = core::result::Result<(), Unsayable>;
 
 impl Returned<'_, '_> {
     pub(crate) fn write(&mut self, value: &Value, depth: usize) -> Said {
-        if self.reply.mark() - self.mark > MEMORY_BYTES_MAX {
+        if self.reply.mark() - self.mark > self.meter.memory_limit.get() {
             self.meter.end(Ending::Memory);
         }
         if self.meter.charge(1) {

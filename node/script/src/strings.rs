@@ -10,7 +10,6 @@ use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 use crate::api::{integer, text};
 use crate::buffer::Buffer;
 use crate::libraries::{Answer, Native, library};
-use crate::machine::MEMORY_BYTES_MAX;
 use crate::meter::Meter;
 use crate::patterns::{Capture, Matcher};
 
@@ -40,7 +39,7 @@ pub(crate) fn parts(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 fn rep(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     let piece = text(args, 0, "rep")?;
     let times = usize::try_from(integer(args, 1, "rep")?).unwrap_or(0);
-    if piece.len().saturating_mul(times) > MEMORY_BYTES_MAX {
+    if piece.len().saturating_mul(times) > meter.memory_limit.get() {
         return Err("not enough memory".into());
     }
     meter.charge_bytes(piece.len() * times);
@@ -169,7 +168,7 @@ fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
         if args.get(3).is_none_or(Value::is_nil) { i64::MAX } else { integer(args, 3, "gsub")? };
     let (pattern, is_anchored) = anchored(pattern);
     let mut matcher = Matcher::new(meter, subject, pattern);
-    let (mut out, mut at, mut count) = (Buffer::default(), 0, 0_i64);
+    let (mut out, mut at, mut count) = (Buffer::new(meter), 0, 0_i64);
     while count < most {
         let Some(whole) = matcher.find(at, is_anchored)? else { break };
         count += 1;

@@ -10,8 +10,6 @@ use crate::machine::script_place;
 use crate::meter::{Meter, PERIOD};
 use crate::pauses::Pauses;
 
-/// From how many bytes on an interpreter of a script's own collects garbage while it runs.
-const COLLECT_BYTES: usize = 128 << 20;
 /// How much a script may allocate in all before that counts as work. One that comes this far has an
 /// interpreter of its own on every replica, whatever the shared one held already.
 const FREE_BYTES: usize = 256 << 20;
@@ -30,7 +28,7 @@ impl Watch {
         Watch {
             meter: Rc::clone(meter),
             pauses: RefCell::default(),
-            collect_at: Cell::new(COLLECT_BYTES),
+            collect_at: Cell::new(usize::MAX),
             held: Cell::new(0),
             allocated: Cell::new(0),
         }
@@ -47,7 +45,7 @@ impl Watch {
     /// A script begins, in an interpreter that holds so many bytes.
     pub(crate) fn begin(&self, pauses: Option<Rc<Pauses>>, held: usize) {
         self.pauses.replace(pauses);
-        self.collect_at.set(COLLECT_BYTES);
+        self.collect_at.set(self.collect_threshold());
         self.held.set(held);
         self.allocated.set(0);
     }
@@ -67,6 +65,11 @@ impl Watch {
         Ok(VmState::Continue)
     }
 
+    /// Heap size in bytes below which a script's own interpreter collects no garbage.
+    fn collect_threshold(&self) -> usize {
+        self.meter.memory_limit.get() / 2
+    }
+
     /// Takes account of memory, where that is a function of the script.
     fn weigh(&self, lua: &Lua) -> Result<()> {
         let grown = lua.used_memory().saturating_sub(self.held.get());
@@ -77,7 +80,7 @@ impl Watch {
         if lua.used_memory() > self.collect_at.get() {
             lua.gc_collect()?;
             lua.gc_stop();
-            self.collect_at.set(COLLECT_BYTES.max(lua.used_memory() * 2));
+            self.collect_at.set(self.collect_threshold().max(lua.used_memory() * 2));
         }
         self.held.set(lua.used_memory());
         Ok(())

@@ -87,6 +87,11 @@ impl Shard {
         (self.headroom() / 4).max(BUFFER_MIN) as usize
     }
 
+    /// The memory limit for a script that starts now, in bytes.
+    pub fn script_memory_limit(&self) -> usize {
+        quoris_engine::scripting::memory_limit(self.headroom())
+    }
+
     /// The most bytes that the verification of a snapshot may buffer for one value. The decoded value
     /// can be ten times as large, and counts towards `maxmemory` while it exists.
     pub(crate) fn check_buffer_bytes(&self) -> usize {

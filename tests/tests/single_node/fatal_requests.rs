@@ -203,3 +203,37 @@ fn the_key_that_a_command_uses_is_the_key_that_is_checked() {
     }
     assert_eq!(say(node.address(), "GET other"), "kept");
 }
+
+#[test]
+fn scripts_stay_within_the_memory_of_the_process() {
+    const SHARED: &str = "local s, t = ('x'):rep(2e6), {} for i = 1, 120 do t[i] = s end";
+    let mut node = limited(400, &["--maxmemory", "50mb"]);
+    let mut wire = Wire::connect(node.address()).unwrap();
+    wire.call(&["SETRANGE", "k", "4000000", "x"]).unwrap();
+    let scripts = [
+        "return #string.rep('x', 200000000)".to_owned(),
+        "local s = 'x' for i = 1, 28 do s = s .. s end return #s".to_owned(),
+        "local t = {} for i = 1, 100 do t[i] = redis.call('get', 'k') .. i end".to_owned(),
+        "local t = {} for i = 1, 200 do t[i] = 'k' end redis.call('mget', unpack(t))".to_owned(),
+        format!("{SHARED} return t"),
+        format!("{SHARED} return #table.concat(t)"),
+        format!("{SHARED} return #cjson.encode(t)"),
+        format!("{SHARED} return #cmsgpack.pack(t)"),
+        format!("{SHARED} return redis.call('exists', unpack(t))"),
+        format!("{SHARED} for i = 1, 400 do redis.call('publish', 'c', s) end"),
+        "local a error() ".to_owned() + &"a=a ".repeat(1 << 20),
+    ];
+    for script in &scripts {
+        for command in ["EVAL", "EVAL_RO"] {
+            let reply = wire.call(&[command, script, "0"]).unwrap();
+            assert!(reply.as_error().is_some(), "{command} {script:.100}");
+        }
+    }
+    let library = "#!lua name=l\nlocal s = 'x' for i = 1, 28 do s = s .. s end";
+    assert!(wire.call(&["FUNCTION", "LOAD", library]).unwrap().as_error().is_some());
+    assert_eq!(
+        text(&wire.call(&["EVAL", "return #redis.call('get', 'k')", "0"]).unwrap()),
+        "4000001"
+    );
+    restart(&mut node);
+}

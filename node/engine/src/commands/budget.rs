@@ -11,7 +11,7 @@ use crate::version::RESOURCE_LIMITS;
 
 pub(super) const COMMANDS: &[Command] = &[BUDGET];
 
-/// QUORIS.BUDGET total
+/// QUORIS.BUDGET total [script-memory-limit]
 const BUDGET: Command = Command {
     spec: Spec::new(
         "quoris.budget",
@@ -19,7 +19,7 @@ const BUDGET: Command = Command {
         "0.1.0",
         "Limits the shard's running total of charged bytes for the rest of the entry.",
     )
-    .args(&[integer("total")])
+    .args(&[integer("total"), integer("script-memory-limit").optional()])
     .revision(RESOURCE_LIMITS)
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
     run: Run::Write(budget),
@@ -27,6 +27,8 @@ const BUDGET: Command = Command {
 
 fn budget(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let total = u64::try_from(options::integer(args.get(1))?).unwrap_or(0);
+    let limit = args.try_get(2).map(options::integer).transpose()?;
+    cx.effects.script_memory_limit = limit.and_then(|bytes| usize::try_from(bytes).ok());
     let charged = cx.effects.charged_before + cx.effects.charged;
     cx.effects.budget = Some(total.saturating_sub(charged).max(crate::growth::BUDGET_MIN));
     reply.ok();

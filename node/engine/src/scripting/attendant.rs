@@ -16,6 +16,9 @@ use crate::error::{CommandError, Result};
 /// The node, as far as scripts have to do with it: it counts and shows what they call, and runs its own
 /// commands for those that only read.
 pub trait Attendant {
+    /// The [`memory_limit`](super::memory_limit) of scripts that run on this node only, in bytes.
+    fn script_memory_limit(&self) -> usize;
+
     /// Whether anybody wants to know what the script that begins calls.
     fn is_attentive(&self) -> bool;
 

@@ -21,6 +21,9 @@ use crate::settings::Settings;
 use crate::spec::Flags;
 use crate::version::REDIS_8_8;
 
+const REPLY_TOO_LARGE: CommandError =
+    CommandError::fixed("OOM The command ran, but its reply exceeds the script's memory limit");
+
 /// The calls of a script that runs in `W`.
 pub(crate) struct Calling<W> {
     world: W,
@@ -291,12 +294,15 @@ impl<W: World> Calling<W> {
 }
 
 impl<W: World> Calls for Calling<W> {
-    fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Vec<u8>) {
-        let mut writer = Writer::new(reply, protocol);
-        let mark = writer.mark();
-        if let Err(error) = self.run(args, &mut writer) {
-            writer.rewind(mark);
-            writer.error(error.as_str());
+    fn call(&mut self, args: Args<'_>, protocol: Protocol, limit: usize, reply: &mut Vec<u8>) {
+        let mark = reply.len();
+        let mut writer = Writer::new(reply, protocol).with_limit(mark + limit);
+        let result = self.run(args, &mut writer);
+        // The writer only truncates when it has to grow, and its capacity differs between replicas.
+        let fits = !writer.is_truncated() && writer.mark() - mark <= limit;
+        if let Err(error) = if fits { result } else { Err(REPLY_TOO_LARGE) } {
+            reply.truncate(mark);
+            Writer::new(reply, protocol).error(error.as_str());
         }
     }
 

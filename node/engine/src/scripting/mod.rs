@@ -149,8 +149,23 @@ const NEGATIVE_KEYS: CommandError = CommandError::fixed("ERR Number of keys can'
 pub(crate) const NO_HOST: CommandError =
     CommandError::fixed("ERR this engine was started without a host for scripts");
 
+/// The memory limit of a script on a node with ample memory, in bytes.
+pub const MEMORY_LIMIT_MAX: usize = 256 << 20;
+
+/// The memory limit of a script in a process that can allocate `headroom` more bytes.
+///
+/// The limit applies separately to the interpreter, the result of a library function, the arguments
+/// and replies of commands, and the script's reply. Several of these can exist at once.
+pub fn memory_limit(headroom: u64) -> usize {
+    (headroom / 10).clamp(8 << 20, MEMORY_LIMIT_MAX as u64) as usize
+}
+
 /// Runs scripts: one per engine.
 pub trait ScriptHost {
+    /// Sets the [`memory_limit`] for the calls that follow. In an entry it comes from the log, so it is
+    /// the same on every replica.
+    fn set_memory_limit(&mut self, bytes: usize);
+
     /// Whether a script can be compiled.
     ///
     /// # Errors
@@ -196,8 +211,9 @@ pub struct Registered {
 
 /// What a running script can reach.
 pub trait Calls {
-    /// Runs a command and appends its reply, an error among others, in the given protocol.
-    fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Vec<u8>);
+    /// Runs a command and appends its reply, an error among others, in the given protocol. A reply of
+    /// more than `limit` bytes is replaced by an error.
+    fn call(&mut self, args: Args<'_>, protocol: Protocol, limit: usize, reply: &mut Vec<u8>);
 
     /// Whether the script may write, and so runs on every replica.
     fn writes(&self) -> bool;
@@ -247,6 +263,8 @@ impl Scripting {
     /// Gives the engine a host, or another one.
     pub(crate) fn set_host(&mut self, mut host: Box<dyn ScriptHost>) {
         host.forget();
+        // These libraries are committed, so they must load whatever memory is left.
+        host.set_memory_limit(MEMORY_LIMIT_MAX);
         self.functions.wake(&mut *host);
         self.host = RefCell::new(Some(host));
     }
@@ -269,7 +287,9 @@ impl Scripting {
 
     /// Lends the host for one call. Nobody else can use it meanwhile: scripts do not call scripts.
     pub(crate) fn borrow_host(&self) -> Result<Lent<'_>> {
-        let host = self.host.borrow_mut().take().ok_or(NO_HOST)?;
+        let mut host = self.host.borrow_mut().take().ok_or(NO_HOST)?;
+        let node = self.attendant.as_ref();
+        host.set_memory_limit(node.map_or(MEMORY_LIMIT_MAX, |node| node.script_memory_limit()));
         Ok(Lent { place: &self.host, host: Some(host) })
     }
 

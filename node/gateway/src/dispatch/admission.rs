@@ -116,8 +116,9 @@ impl Gateway {
         }
         turn.budget = Some(total);
         let (number, total) = (self.registry.number_of(BUDGET), total.to_string());
+        let limit = self.shard.script_memory_limit().to_string();
         turn.add_internal(number.expect("the engine has it"), |payload| {
-            encode_command(payload, [BUDGET, total.as_bytes()].into_iter());
+            encode_command(payload, [BUDGET, total.as_bytes(), limit.as_bytes()].into_iter());
         });
     }
 }

@@ -5,13 +5,14 @@
 //! and the next ones of the same script are taken to be like it.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use quoris_engine::scripting::{Attendant, refusals};
+use quoris_engine::scripting::{Attendant, MEMORY_LIMIT_MAX, refusals};
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, CommandError, Result, Run};
 use quoris_resp::Writer;
+use quoris_shard::Shard;
 use tokio::time::Instant;
 
 use crate::gateway::Gateway;
@@ -24,10 +25,17 @@ use crate::session::Session;
 const TOGETHER: usize = 16;
 
 /// Who attends to the scripts of a node. One runs at a time.
-#[derive(Default)]
 pub(crate) struct Calls {
+    /// Dangling for an engine outside a node.
+    shard: Weak<Shard>,
     script: RefCell<Option<Script>>,
     told: Cell<Told>,
+}
+
+impl Calls {
+    pub(super) fn new(shard: Weak<Shard>) -> Self {
+        Calls { shard, script: RefCell::default(), told: Cell::default() }
+    }
 }
 
 /// What is known of a script's answer.
@@ -102,6 +110,10 @@ impl Gateway {
 }
 
 impl Attendant for Calls {
+    fn script_memory_limit(&self) -> usize {
+        self.shard.upgrade().map_or(MEMORY_LIMIT_MAX, |shard| shard.script_memory_limit())
+    }
+
     fn is_attentive(&self) -> bool {
         self.script.borrow().is_some()
     }

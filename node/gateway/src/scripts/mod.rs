@@ -25,13 +25,14 @@ mod kill;
 mod run;
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use quoris_engine::access::Catalogue;
 use quoris_engine::{CommandError, Engine};
 use quoris_script::{LuaHost, Pauses};
+use quoris_shard::Shard;
 use tokio::time::Instant;
 
 pub(crate) use self::attend::{Calls, Told};
@@ -62,7 +63,7 @@ pub(crate) struct Scripts {
 /// Lets an engine run scripts that no node stands around.
 pub fn host_scripts(engine: &mut Engine) {
     let registry = Registry::new(crate::commands::FAMILIES);
-    Scripts::new().attach(engine, registry.catalogue());
+    Scripts::new(Weak::new()).attach(engine, registry.catalogue());
 }
 
 /// A script that has paused.
@@ -75,7 +76,7 @@ struct Running {
 }
 
 impl Scripts {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(shard: Weak<Shard>) -> Self {
         let slice_began = Rc::new(Cell::new(Instant::now()));
         let began = Rc::clone(&slice_began);
         let pauses =
@@ -86,7 +87,7 @@ impl Scripts {
             running: Cell::new(None),
             words: RefCell::default(),
             applier: RefCell::default(),
-            calls: Rc::default(),
+            calls: Rc::new(Calls::new(shard)),
         }
     }
 

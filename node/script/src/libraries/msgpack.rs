@@ -35,7 +35,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     if args.is_empty() {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
-    let mut out = Buffer::default();
+    let mut out = Buffer::new(meter);
     for value in args {
         encode(meter, value, 0, &mut out)?;
     }

@@ -116,7 +116,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     let args = &args;
     let format = text(args, 0, "pack")?;
     let mut format = Format::new(&format);
-    let (mut out, mut arg, mut position) = (Buffer::default(), 1, 0);
+    let (mut out, mut arg, mut position) = (Buffer::new(meter), 1, 0);
     while let Some((option, mut size)) = format.next()? {
         let padding = format.padding(position, option, size);
         position += padding;

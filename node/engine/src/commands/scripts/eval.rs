@@ -9,6 +9,7 @@ use crate::command::{Args, Command, Run};
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::growth::Growth;
+use crate::scripting::MEMORY_LIMIT_MAX;
 use crate::scripting::{
     FOLLOWER, Parameters, Reading, ReadsBecause, Script, ScriptFlags, ScriptHost, Sha, Writing,
 };
@@ -190,6 +191,7 @@ pub(in crate::commands) fn with_host<T>(
     act: impl FnOnce(&mut WriteCx<'_>, &mut dyn ScriptHost) -> Result<T>,
 ) -> Result<T> {
     let mut host = cx.scripting.lend_host()?;
+    host.set_memory_limit(cx.effects.script_memory_limit.unwrap_or(MEMORY_LIMIT_MAX));
     let outcome = act(cx, &mut *host);
     cx.scripting.return_host(host);
     outcome

@@ -9,6 +9,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::helping;
 use crate::context::{ReadCx, WriteCx};
 use crate::error::{CommandError, Result};
+use crate::growth::Growth;
 use crate::scripting::{Script, Sha};
 use crate::spec::{Flags, Group, Spec, one_of, string, token};
 
@@ -75,6 +76,7 @@ pub(super) const LOAD: Command = Command {
         .complexity("O(N) with N being the length in bytes of the script body.")
         .differs("A node that does not lead its shard keeps the script for itself.")
         .flags(Flags::NOSCRIPT.or(Flags::STALE))
+        .growth(Growth::Unknown)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     run: Run::Write(load),
 };

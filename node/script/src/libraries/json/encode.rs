@@ -13,7 +13,7 @@ pub(super) fn encode(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     if args.len() != 1 {
         return Err(complaint(1, "encode", "expected 1 argument").into());
     }
-    let mut encoder = Encoder { meter, settings: &meter.json, out: Buffer::default() };
+    let mut encoder = Encoder { meter, settings: &meter.json, out: Buffer::new(meter) };
     encoder.value(&args[0], 0)?;
     meter.charge_bytes(encoder.out.len() * 2);
     Ok(one(encoder.out.into_value(lua)?))
