@@ -1,5 +1,4 @@
-//! Compiles the `.proto` files in pure Rust, so that nobody has to install
-//! `protoc` to build a node.
+//! Compiles the `.proto` files in pure Rust, so that building does not require `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     const FILES: [&str; 4] =

@@ -34,7 +34,7 @@ from concurrent.futures import ThreadPoolExecutor
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 LOOKS = re.compile(r"cluster-cli (status|check|doctor|jobs|log events|ping)\b|redis-cli .*\b(get|info)\b")
 DEMO = "cluster-cli demo"
-READY = re.compile(r"\bready\b|Ready to accept|Ctrl-C|^following", re.M)
+READY = re.compile(r"\bready\b|Ready to accept|Ctrl-C|^replicating", re.M)
 # Servers on other addresses are other machines, each with a /var/lib of its own.
 OWN_DISK = """unshare --mount sh -c 'mkdir -p $0; mount --bind $0 /var/lib; exec "$@"' /var/machine-{} """
 # What a cluster says for a moment after it was made; nothing has changed then.

@@ -1,4 +1,4 @@
-//! `cluster-cli backup`: the state of all shards as RDB files, without a pause.
+//! `cluster-cli backup`: an online backup of all shards as RDB files.
 //!
 //! Each leader confirms its log offset with a quorum. Then all shards take a snapshot at or after that
 //! offset, on a follower if there is one, so the backup has every write acknowledged before it began.
@@ -42,19 +42,18 @@ const ATTEMPTS_MIN: u32 = 3;
 /// How long a shard may take to write its snapshot.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_hours(1);
 
-/// How long a node may take for a piece of it.
+/// How long a node may take to send one chunk of a snapshot.
 const PIECE_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A snapshot that waits to be fetched.
+/// A snapshot that a node has written and that is ready to download.
 pub struct Taken {
     node: Connection,
     cluster: String,
     config: ClusterConfig,
-    /// What it is.
+    /// The snapshot's manifest entry.
     pub file: ShardFile,
 }
 
-/// Runs the command.
 pub async fn run(args: &Backup) -> Outcome {
     let dir = match (&args.command, &args.dir) {
         (Some(BackupCommand::Verify(args)), _) => return verify(args).await,
@@ -98,7 +97,7 @@ pub async fn run(args: &Backup) -> Outcome {
     finish().map_err(|error| unwritable(dir, &error))?;
     progress.finish();
     if args.output.json {
-        say(serde_json::to_string(&manifest).expect("it has been written once"));
+        say(serde_json::to_string(&manifest).expect("the manifest was serialized before"));
     } else {
         let total = manifest.shards.iter().map(|shard| shard.bytes).sum();
         let shards = counted(manifest.shards.len() as u64, "shard");
@@ -206,11 +205,11 @@ fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::unfinished(format!("{}: {error}; the backup is not complete", path.display()))
 }
 
-/// Has a follower take a snapshot, or the leader if no follower can.
+/// Takes a snapshot of a shard on a follower, or on the leader if no follower can.
 pub async fn take(survey: &Survey, shard: &Shard, password: Option<&str>) -> Outcome<Taken> {
     let leader = shard.leader().ok_or_else(|| {
         let slots = slot_ranges(&shard.slots);
-        Failure::refused(format!("nobody leads slots {slots}; see `cluster-cli check`"))
+        Failure::refused(format!("the shard with slots {slots} has no leader; see `cluster-cli check`"))
     })?;
     let mut node = Connection::open(&leader.endpoint(), password).await?;
     let info = node.call(&["CLUSTER", "BACKUPINFO"]).await?;
@@ -258,12 +257,12 @@ async fn take_from(
         Some((text("cluster")?, file))
     };
     let (cluster, file) = read(&reply).ok_or_else(|| {
-        Failure::refused(format!("{address} gave an answer to CLUSTER BACKUP that cannot be read"))
+        Failure::refused(format!("{address} sent a malformed reply to CLUSTER BACKUP"))
     })?;
     Ok(Taken { node, cluster, config: ClusterConfig::default(), file })
 }
 
-/// Fetches a snapshot, and compares its checksum.
+/// Downloads a snapshot into `out` and verifies its checksum.
 async fn fetch(
     taken: &mut Taken,
     mut out: fs::File,
@@ -275,7 +274,7 @@ async fn fetch(
     let (mut digest, mut last) = (CRC64.digest(), Vec::new());
     let take = |_, piece: &[u8]| {
         out.write_all(piece).map_err(failed)?;
-        // The last eight bytes are the checksum, wherever the pieces end.
+        // The last eight bytes are the checksum, and may span two chunks.
         last.extend_from_slice(piece);
         let before = last.len().saturating_sub(8);
         digest.update(&last[..before]);
@@ -292,7 +291,7 @@ async fn fetch(
 }
 
 impl Taken {
-    /// Hands the bytes of the file to `take`, each piece with its position.
+    /// Downloads the snapshot, calling `take` with each chunk and its offset.
     pub async fn fetch(
         &mut self,
         mut take: impl FnMut(u64, &[u8]) -> Outcome,
@@ -308,7 +307,7 @@ impl Taken {
             let reply = node.call_patiently(&request, PIECE_PATIENCE).await?;
             let piece = reply.as_bytes().filter(|piece| !piece.is_empty());
             let piece = piece.ok_or_else(|| {
-                Failure::unfinished(format!("{} has no more of its snapshot", file.node))
+                Failure::unfinished(format!("{} sent a truncated snapshot", file.node))
             })?;
             take(position, piece)?;
             position += piece.len() as u64;

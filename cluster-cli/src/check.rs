@@ -1,5 +1,5 @@
-//! `cluster-cli check` and `doctor`: what is wrong with a cluster. One counts for
-//! scripts, the other explains to a person, and both go by [`crate::findings`].
+//! `cluster-cli check` and `doctor`. Both report [`crate::findings`]: `check` lists them for
+//! scripts, and `doctor` explains them and suggests fixes.
 
 use serde_json::json;
 
@@ -14,7 +14,7 @@ use crate::{
     table::{counted, wrapped},
 };
 
-/// As wide as the terminals that nobody has changed.
+/// The default terminal width.
 const WIDTH: usize = 80;
 
 /// Runs `check`.
@@ -90,7 +90,7 @@ pub fn require_healthy(survey: &Survey) -> Outcome {
     conclude(&findings).map_err(|failure| Failure::new(failure.code, problems.join("; ")))
 }
 
-/// Each finding with what follows from it and what mends it.
+/// Formats each finding with its explanation and suggested command.
 fn explain(findings: &[Finding]) -> String {
     let explain = |finding: &Finding| {
         let title = format!("{}: {}", finding.severity.name(), finding.text);
@@ -117,8 +117,8 @@ mod tests {
         let mut view = whole();
         view.shards[1].members[2].id = "silent".into();
         let expected = "
-degraded: 127.0.0.1:7005 of shard B does not answer
-  Start it again; if it is gone for good, put an empty node in its place. Error:
+degraded: 127.0.0.1:7005 of shard B is unreachable
+  Restart it, or replace it with an empty node if it is permanently lost. Error:
   no answer
   $ cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000
 ";

@@ -1,8 +1,7 @@
-//! The cluster as somebody to talk to: any node that answers will do.
+//! A cluster client that fails over between nodes.
 //!
-//! A command goes to one node. If that dies, the next one that is known is asked,
-//! so whatever is sent must do no harm when it arrives twice. A node that sends us
-//! elsewhere is obeyed, and one that cannot answer yet is asked again.
+//! Each command goes to one node. If that node fails, the command is resent to the next known node,
+//! so it must be idempotent. The client follows redirects and retries transient errors.
 
 use std::time::Duration;
 
@@ -18,23 +17,23 @@ use crate::{
     wire::{Connection, is_transient, is_unknown, refusal},
 };
 
-/// An election, or a change of the topology's leader, is over by then.
+/// Long enough for an election in a shard or in the topology group.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// How long a node may take for a change that others have to agree to.
+/// The reply timeout, which allows for commands that need consensus.
 const AGREED_WITHIN: Duration = Duration::from_secs(10);
 
 /// A client of the whole cluster.
 #[derive(Debug)]
 pub struct Client {
     password: Option<String>,
-    /// Whom to ask, the one that answered last in front.
+    /// The known nodes, starting with the one that responded last.
     nodes: Vec<Endpoint>,
     connection: Option<Connection>,
 }
 
 impl Client {
-    /// Talks to the cluster of this node, which has to answer now.
+    /// Connects to `seed`, which must be reachable, and discovers the other nodes from it.
     pub async fn open(seed: &Endpoint, password: Option<&str>) -> Outcome<Self> {
         let mut connection = Connection::open(seed, password).await?;
         let view = connection.view().await?;
@@ -44,12 +43,11 @@ impl Client {
         Ok(client)
     }
 
-    /// What every node is let in with.
     pub fn password(&self) -> Option<&str> {
         self.password.as_deref()
     }
 
-    /// Asks all nodes what they are, by way of one that answers.
+    /// Collects the status of all nodes, starting from the first known node that responds.
     pub async fn survey(&mut self) -> Outcome<Survey> {
         let mut last = None;
         for place in 0..self.nodes.len() {
@@ -68,13 +66,13 @@ impl Client {
         Err(last.expect("at least one node is known"))
     }
 
-    /// The cluster as one of its nodes sees it.
+    /// Returns the topology as the current node sees it.
     pub async fn view(&mut self) -> Outcome<View> {
         let reply = self.call(&["CLUSTER", "SHARDS"]).await?;
-        self.connection.as_ref().expect("it has just answered").read_view(&reply)
+        self.connection.as_ref().expect("the call has just used this connection").read_view(&reply)
     }
 
-    /// Sends a command to whoever can answer it.
+    /// Sends a command, following redirects and retrying on other nodes until the retry timeout.
     pub async fn call(&mut self, command: &[&str]) -> Outcome<Reply> {
         let deadline = Instant::now() + PATIENCE;
         let mut silent = 0;
@@ -130,7 +128,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// Talks to the others from now on: this node leaves, and nobody can be told to forget himself.
+    /// Stops using a node that is being removed, because a node cannot be asked to forget itself.
     pub fn part_with(&mut self, node: &Address) {
         if self.nodes.len() > 1 {
             self.nodes.retain(|known| known.address() != node);
@@ -138,13 +136,13 @@ impl Client {
         }
     }
 
-    /// Talks to the next node that is known.
+    /// Switches to the next known node.
     pub fn ask_another(&mut self) {
         self.nodes.rotate_left(1);
         self.connection = None;
     }
 
-    /// Remembers nodes for the day on which the others are gone.
+    /// Adds the members of `view` to the known nodes.
     fn meet(&mut self, view: &View) {
         for member in view.members() {
             // A replacement may have taken over the address of an earlier member.
@@ -168,7 +166,7 @@ impl Client {
     }
 }
 
-/// `MOVED 0 10.0.0.1:7000` and `REDIRECT 10.0.0.1:7000` name who can answer.
+/// Parses the target of a redirect such as `MOVED 0 10.0.0.1:7000` or `REDIRECT 10.0.0.1:7000`.
 fn redirection(error: &str) -> Option<Address> {
     let mut words = error.split_whitespace();
     matches!(words.next(), Some("MOVED" | "ASK" | "REDIRECT"))

@@ -43,7 +43,6 @@ pub struct ClusterConfig {
     version: u64,
     /// Directives that differ from their defaults.
     pub settings: BTreeMap<String, String>,
-    /// The roles.
     pub roles: Rules,
     /// The users, with password hashes.
     pub users: Rules,

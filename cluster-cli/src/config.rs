@@ -1,7 +1,7 @@
-//! `cluster-cli config`: the directives of all nodes at once.
+//! `cluster-cli config`: reads or sets directives on all nodes.
 //!
-//! Leaders come first, because what belongs to a whole shard is changed on its leader and reaches the
-//! others by the log. If one node refuses, those before it get back what they had.
+//! Leaders are changed first, because shard-wide directives are set on the leader and replicated
+//! through the log. If a node rejects the change, the nodes already changed are rolled back.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -23,11 +23,10 @@ use crate::{
     wire::{Connection, Read, refusal},
 };
 
-/// How long a follower may take to hear what its leader was told.
+/// How long a follower may take to apply a setting that was changed on its leader.
 const FOLLOWING_MAX: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// Runs one of its subcommands.
 pub async fn run(command: &ConfigCommand) -> Outcome {
     match command {
         ConfigCommand::Get(args) => get(args).await,
@@ -45,7 +44,7 @@ struct Node {
 type Values = BTreeMap<String, String>;
 
 impl Node {
-    /// Names and values of what the patterns ask for.
+    /// Returns the directives that match the patterns, with their values.
     async fn values(&mut self, patterns: &[&str]) -> Outcome<Values> {
         let reply = self.connection.call(&[&["CONFIG", "GET"], patterns].concat()).await?;
         let pairs = reply.items().chunks_exact(2);
@@ -67,7 +66,7 @@ impl Node {
     }
 }
 
-/// All nodes of the cluster, leaders first, or why one cannot be spoken to.
+/// Connects to all nodes, leaders first. Each entry is a connection or its error.
 async fn open(target: &ClusterTarget) -> Outcome<Vec<Outcome<Node>>> {
     let password = target.access.password.as_deref();
     let view = report(&target.node, password).await?.view;
@@ -169,18 +168,19 @@ async fn set(args: &ConfigSet) -> Outcome {
     Ok(())
 }
 
-/// Each name with its value, if all of them can be the same on all nodes.
+/// Splits the arguments into name-value pairs. Rejects unknown and per-node directives.
 fn pairs(words: &[String]) -> Outcome<Vec<(&str, &str)>> {
     let (pairs, []) = words.as_chunks::<2>() else {
         return Err(Failure::refused(
-            "each directive needs one value; put quotes around several words",
+            "each directive needs exactly one value; quote values that contain spaces",
         ));
     };
     let own = |(name, _): &&(&str, &str)| lookup(name).is_some_and(|known| known.is_nodes_own);
     let pairs: Vec<_> = pairs.iter().map(|[name, value]| (name.as_str(), value.as_str())).collect();
     if let Some((name, _)) = pairs.iter().find(own) {
         return Err(Failure::refused(format!(
-            "{name} is each node's own: change it there, with CONFIG SET or in its file"
+            "{name} is a per-node directive; change it on each node with CONFIG SET or in its \
+             configuration file"
         )));
     }
     match pairs.iter().find(|(name, _)| lookup(name).is_none()) {
@@ -194,28 +194,28 @@ fn unknown(name: &str) -> Failure {
     Failure::refused(format!("unknown directive '{name}'{}", hint.unwrap_or_default()))
 }
 
-/// Gives the nodes that have changed what they had before, and returns why.
+/// Restores the previous values on the nodes already changed, and returns the error to report.
 async fn take_back(changed: &mut [Node], before: &[Values], why: Failure) -> Failure {
     for (node, before) in changed.iter_mut().zip(before) {
         let pairs: Vec<_> =
             before.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         if let Err(failure) = node.set(&pairs).await {
             return Failure::unfinished(format!(
-                "{why}; and {} keeps the new values, because {failure}",
+                "{why}; rollback failed, so {} keeps the new values: {failure}",
                 node.address
             ));
         }
     }
-    Failure::refused(format!("{why}; all nodes have what they had before"))
+    Failure::refused(format!("{why}; the change was rolled back on all nodes"))
 }
 
-/// Has each node write its file. Nodes of one process share theirs, so they take turns.
+/// Runs `CONFIG REWRITE` on each node. Nodes of one process share a file, so this is sequential.
 async fn rewrite(nodes: &mut [Node]) -> Outcome {
     for node in nodes {
         let command = ["CONFIG", "REWRITE"];
         if let Some(text) = node.connection.ask(&command).await?.as_error() {
             return Err(Failure::unfinished(format!(
-                "set everywhere, but {} forgets it when it stops: {text}",
+                "set on all nodes, but {} could not rewrite its configuration file: {text}",
                 node.address
             )));
         }

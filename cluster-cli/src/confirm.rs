@@ -1,4 +1,4 @@
-//! Asks before anything changes.
+//! The confirmation prompt for commands that change the cluster.
 
 use std::io::{BufRead, IsTerminal};
 
@@ -7,16 +7,16 @@ use crate::{
     output::tell,
 };
 
-/// Returns when the answer is yes; anything else is a refusal, and so is a
-/// standard input on which nobody can answer.
+/// Succeeds if `yes` is set or the user types "yes". Fails on any other answer, or if standard
+/// input is not a terminal.
 pub fn confirm(question: &str, yes: bool) -> Outcome {
     if yes {
         return Ok(());
     }
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::refused("nobody can be asked here; add --yes to go ahead"));
+        return Err(Failure::refused("standard input is not a terminal; add --yes to confirm"));
     }
-    tell(format_args!("{question} Type yes to go ahead."));
+    tell(format_args!("{question} Type yes to confirm."));
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);
     if read.is_ok() && answer.trim() == "yes" {

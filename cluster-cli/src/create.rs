@@ -1,15 +1,14 @@
-//! `cluster-cli create`: makes one cluster out of empty nodes.
+//! `cluster-cli create`: forms a cluster from empty nodes.
 //!
-//! Every node is asked first whether it is empty and alone; only when all are
-//! does anything change. Then the same plan goes to each of them. A node takes
-//! the plan durably before it answers, and takes the same plan twice without
-//! harm, so whatever fails half-way is repeated until the time is up. If the
-//! command is interrupted, a rerun fetches the plan from a node that has it.
+//! Nothing changes until every node has been verified to be empty and standalone. The same plan is
+//! then sent to each node. A node stores the plan durably before it replies and accepts the same
+//! plan again, so failed deliveries are retried until the timeout. If the command is interrupted, a
+//! rerun fetches the plan from a node that has it.
 //!
-//! Whoever names one node of a process that runs several means them all.
+//! Naming one node of a multi-node process includes all nodes of that process.
 //!
-//! Nodes that already are the cluster asked for are left alone, and that is a
-//! success once it is healthy: a deployment may run `create` on every start.
+//! If the nodes already form the requested cluster, the command changes nothing and succeeds once
+//! the cluster is healthy. A deployment can therefore run `create` at every start.
 
 use std::time::Duration;
 
@@ -36,10 +35,10 @@ use crate::{
     wire::{Connection, Read},
 };
 
-/// A node first finishes the writes that are under way.
+/// Allows for the node to finish its in-flight writes first.
 const TAKES_A_PLAN_WITHIN: Duration = Duration::from_secs(15);
 
-/// What became of a request to form a cluster.
+/// When the cluster was formed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Formed {
     /// By this call.
@@ -48,18 +47,18 @@ pub enum Formed {
     Already,
 }
 
-/// Runs the command.
 pub async fn run(args: &Create) -> Outcome {
     let password = args.access.password.as_deref();
     let mut progress = Progress::new(args.output.json);
-    progress.step(format!("asking {}", counted(args.nodes.len() as u64, "node")));
+    progress.step(format!("checking {}", counted(args.nodes.len() as u64, "node")));
     let nodes = hosts::whole(&args.nodes, password).await?;
     let (found, nodes) = inspect(&nodes, password).await?;
     progress.finish();
     let Some(candidates) = found.candidates(args.replicas)? else {
         if let Found::Partial { member, .. } = &found {
             tell(format_args!(
-                "{member} was told to form a cluster with these nodes, but not all of them were"
+                "{member} has a plan for a cluster of these nodes, but some of them have not \
+                 received it"
             ));
             if args.consent.dry_run {
                 return Ok(());
@@ -106,7 +105,7 @@ pub async fn run(args: &Create) -> Outcome {
     Ok(())
 }
 
-/// Forms a cluster of these nodes and no others, without questions: what `demo` and `operate` need.
+/// Forms a cluster of exactly these nodes without prompting. Used by `demo` and `operate`.
 pub async fn form(
     nodes: &[Endpoint],
     replicas: usize,
@@ -158,7 +157,7 @@ fn announce(args: &Create, formed: Formed, plan: Option<&Plan>) {
         say(json!({ "formed": formed == Formed::Now, "cluster_id": cluster_id }));
     } else {
         match formed {
-            Formed::Now => say(format_args!("formed; look at it with: cluster-cli status {first}")),
+            Formed::Now => say(format_args!("formed; to inspect the cluster, run: cluster-cli status {first}")),
             Formed::Already => {
                 say("these nodes already form one cluster; nothing was changed");
             }
@@ -189,8 +188,8 @@ async fn carry_out(
         let hopeless = failed.iter().any(|(_, failure)| failure.code == Code::Refused);
         if hopeless || Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
-                "{} of {} nodes did not take the plan, the first is {node} ({failure}); run the \
-                 command again",
+                "{} of {} nodes did not accept the plan, starting with {node} ({failure}); \
+                 run the command again",
                 failed.len(),
                 nodes.len()
             )));
@@ -201,21 +200,21 @@ async fn carry_out(
     wait_until_healthy(nodes, password, deadline, progress).await
 }
 
-/// Gives an empty node its place in a new cluster, so that nobody on the way can read the secret.
+/// Sends the plan to a node, encrypted with that node's key to protect the cluster secret.
 async fn hand_over(node: &Endpoint, password: Option<&str>, plan: &Plan) -> Outcome {
     let mut connection = Connection::open(node, password).await?;
     let key = ask_for_key(&mut connection).await?;
     let sealed = plan.sealed(&key, random_bytes()?);
-    let sealed = sealed.ok_or_else(|| Failure::refused(format!("{node} tells no key: {key}")))?;
+    let sealed = sealed.ok_or_else(|| Failure::refused(format!("{node} returned an invalid plan key: {key}")))?;
     take(&mut connection, &sealed).await
 }
 
-/// The key that a node's plan is sealed with.
+/// Fetches the public key with which a node's plan must be sealed.
 pub async fn ask_for_key(node: &mut Connection) -> Outcome<String> {
     Ok(node.call(&["CLUSTER", "PLANKEY"]).await?.text().unwrap_or_default())
 }
 
-/// Has an empty node take its sealed plan.
+/// Sends a sealed plan to an empty node with `CLUSTER FORM`.
 pub async fn take(node: &mut Connection, sealed: &str) -> Outcome {
     node.call_patiently(&["CLUSTER", "FORM", sealed], TAKES_A_PLAN_WITHIN).await.map(drop)
 }
@@ -231,13 +230,13 @@ async fn wait_until_healthy(
     loop {
         let missing = match survey::take(&nodes[0], password).await {
             Ok(survey) if survey.answers.len() < nodes.len() => {
-                format!("{} of {} nodes are in", survey.answers.len(), nodes.len())
+                format!("{} of {} nodes have joined", survey.answers.len(), nodes.len())
             }
             Ok(survey) => match require_healthy(&survey) {
                 Ok(()) => return Ok(()),
                 Err(problems) => problems.to_string(),
             },
-            // They start anew as members, and are away for a moment.
+            // Nodes restart in place after accepting the plan, and are briefly unreachable.
             Err(failure) if failure.code == Code::Unreachable && Instant::now() < deadline => {
                 sleep(backoff.next_delay()).await;
                 continue;
@@ -247,8 +246,8 @@ async fn wait_until_healthy(
         if Instant::now() >= deadline {
             let first = &nodes[0];
             return Err(Failure::unfinished(format!(
-                "the nodes took the plan, but the cluster is not healthy: {missing}; \
-                 see `cluster-cli doctor {first}`"
+                "the nodes accepted the plan, but the cluster is not healthy: {missing}; see \
+                 `cluster-cli doctor {first}`"
             )));
         }
         let first = missing.split(';').next().unwrap_or_default();

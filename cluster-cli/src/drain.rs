@@ -1,5 +1,5 @@
-//! `cluster-cli drain`: a node gives up all leadership and takes none, so that its
-//! machine can be worked on without a failover.
+//! `cluster-cli drain`: moves all leadership off a node, so that its machine can be taken down
+//! without a failover.
 
 use quoris_survey::health::GroupHealth;
 use serde_json::json;
@@ -18,7 +18,7 @@ use crate::{
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// Runs the command, for one node after the other.
+/// Drains or undrains the nodes one at a time.
 pub async fn run(args: &Drain) -> Outcome {
     for node in &args.nodes {
         drain(node, args).await?;
@@ -29,9 +29,9 @@ pub async fn run(args: &Drain) -> Outcome {
 async fn drain(node: &Endpoint, args: &Drain) -> Outcome {
     let password = args.access.password.as_deref();
     let (verb, question) = if args.undo {
-        ("UNDRAIN", format!("Let {node} lead again?"))
+        ("UNDRAIN", format!("Allow {node} to become a leader again?"))
     } else {
-        ("DRAIN", format!("Have {node} give up all leadership, until it is undone or restarted?"))
+        ("DRAIN", format!("Drain {node} until it is undrained or restarted?"))
     };
     if args.consent.dry_run {
         if args.output.json {
@@ -50,10 +50,11 @@ async fn drain(node: &Endpoint, args: &Drain) -> Outcome {
     if args.output.json {
         say(json!({ "node": node, "drained": !args.undo }));
     } else if args.undo {
-        say(format_args!("{node} may lead again"));
+        say(format_args!("{node} is no longer drained"));
     } else {
         say(format_args!(
-            "{node} leads nothing, and takes no leadership until it is started again"
+            "{node} is drained and will not become a leader until it is undrained or \
+             restarted"
         ));
     }
     Ok(())
@@ -76,10 +77,11 @@ async fn wait_until_follower(node: &Endpoint, args: &Drain) -> Outcome {
         }
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
-                "{node} still leads; no follower can take over now, see `cluster-cli doctor`"
+                "{node} is still a leader; no follower can take over now, see `cluster-cli \
+                 doctor`"
             )));
         }
-        progress.step(format!("waiting for another leader than {node}"));
+        progress.step(format!("waiting for {node} to transfer leadership"));
         sleep(POLL_EVERY).await;
     }
 }

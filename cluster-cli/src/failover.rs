@@ -21,7 +21,6 @@ use crate::{
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// Runs the command.
 pub async fn run(args: &Failover) -> Outcome {
     let password = args.access.password.as_deref();
     let before = report(&args.node, password).await?;
@@ -30,29 +29,29 @@ pub async fn run(args: &Failover) -> Outcome {
     let old_leader = shard.leader().map(|leader| leader.address.clone());
     if shard.leader().is_some_and(|leader| leader.id == before.id) {
         return Err(Failure::refused(format!(
-            "{} already leads its shard; name one of its followers",
+            "{} is already the leader of its shard; specify one of its followers",
             args.node
         )));
     }
     let slots = slot_ranges(&shard.slots);
-    let from = old_leader.as_ref().map_or("nobody".into(), Address::to_string);
+    let from = old_leader.as_ref().map_or("(no leader)".into(), Address::to_string);
     if args.consent.dry_run {
         if args.output.json {
             say(json!({ "would_lead": args.node, "leader": old_leader, "slots": shard.slots }));
             return Ok(());
         }
         say(format_args!(
-            "would move the leadership of slots {slots} from {from} to {}",
+            "would transfer leadership of slots {slots} from {from} to {}",
             args.node
         ));
         return Ok(());
     }
     confirm(
-        &format!("Move the leadership of slots {slots} from {from} to {}?", args.node),
+        &format!("Transfer leadership of slots {slots} from {from} to {}?", args.node),
         args.consent.yes,
     )?;
     let mut progress = Progress::new(args.output.json);
-    progress.step(format!("moving the leadership of slots {slots} to {}", args.node));
+    progress.step(format!("transferring leadership of slots {slots} to {}", args.node));
     let mut node = Connection::open(&target, password).await?;
     node.call_patiently(&["CLUSTER", "FAILOVER"], args.timeout).await?;
     wait_until_leader(&target, args).await?;
@@ -60,7 +59,7 @@ pub async fn run(args: &Failover) -> Outcome {
     if args.output.json {
         say(json!({ "leader": args.node, "was": old_leader, "slots": shard.slots }));
     } else {
-        say(format_args!("{} leads slots {slots} now", args.node));
+        say(format_args!("{} is now the leader for slots {slots}", args.node));
     }
     Ok(())
 }
@@ -74,7 +73,7 @@ async fn wait_until_leader(target: &Endpoint, args: &Failover) -> Outcome {
         }
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
-                "{} does not lead its shard after {} s; see `cluster-cli status {}`",
+                "{} is not the leader of its shard after {} s; see `cluster-cli status {}`",
                 args.node,
                 args.timeout.as_secs(),
                 args.node
@@ -88,6 +87,6 @@ fn shard_of<'a>(report: &'a Report, node: &Address) -> Outcome<&'a Shard> {
     let holds_it = |shard: &&Shard| shard.members.iter().any(|member| member.id == report.id);
     let found = report.view.shards.iter().find(holds_it);
     found.ok_or_else(|| {
-        Failure::refused(format!("{node} belongs to no shard yet; nothing to take over"))
+        Failure::refused(format!("{node} is not a member of any shard yet"))
     })
 }

@@ -1,47 +1,44 @@
-//! How a command of the tool can fail: one line that says what to do, and an
-//! exit code that a script can act on.
+//! The error type of `cluster-cli`: a one-line message and an exit code.
 
 use std::fmt;
 
 use quoris_survey::Unreadable;
 
-/// The exit codes, as the manual page (`cluster-cli --help`) lists them.
-/// 2 is clap's: the command line could not be understood.
+/// The exit codes listed in `cluster-cli --help`. Code 2 is clap's usage error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Code {
-    /// `check` found that part of the cluster cannot be served, `compare` that values differ.
+    /// `check` found part of the cluster unavailable, or `compare` found differences.
     Broken = 1,
-    /// A node did not answer, or did not let us in.
+    /// A node could not be reached or rejected the credentials.
     Unreachable = 3,
-    /// Nothing was changed: a precondition does not hold, or the answer was no.
+    /// Nothing was changed: a precondition failed or the user declined.
     Refused = 4,
-    /// It was begun, but not finished in the time allowed.
+    /// The operation started but did not finish.
     Unfinished = 5,
-    /// `check` found that everything is served, with less redundancy than meant.
+    /// `check` found every slot served, but with reduced redundancy.
     Degraded = 6,
 }
 
-/// What ended a command early.
+/// An error that ends a command.
 #[derive(Debug)]
 pub struct Failure {
-    /// What the process exits with.
     pub code: Code,
     message: String,
 }
 
 impl Failure {
-    /// A failure whose message is one line and names the way out.
+    /// Creates an error. The message should say what to do; line breaks become spaces.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into().replace(['\r', '\n'], " ") }
     }
 
-    /// Nothing was changed.
+    /// Creates an error with [`Code::Refused`].
     pub fn refused(message: impl Into<String>) -> Self {
         Self::new(Code::Refused, message)
     }
 
-    /// A node did not answer.
+    /// Creates an error with [`Code::Unreachable`].
     pub fn unreachable(message: impl Into<String>) -> Self {
         Self::new(Code::Unreachable, message)
     }
@@ -51,7 +48,7 @@ impl Failure {
         self.message.contains("was removed from its cluster")
     }
 
-    /// Begun, not finished.
+    /// Creates an error with [`Code::Unfinished`].
     pub fn unfinished(message: impl Into<String>) -> Self {
         Self::new(Code::Unfinished, message)
     }
@@ -74,5 +71,4 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The result of a command or of a step of one.
 pub type Outcome<T = ()> = Result<T, Failure>;

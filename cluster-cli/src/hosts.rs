@@ -1,8 +1,8 @@
-//! Processes that run several nodes, which are named by any one of them.
+//! Expands one node's address to all nodes of its process.
 //!
-//! The nodes of a process have ports in a row, and each of them says in `INFO server` which these are. If
-//! a node is reached under another port than it listens on, so are its neighbours, each as far away from
-//! the port that it has.
+//! The nodes of a process listen on consecutive ports, and each reports that range in
+//! `INFO server`. If a node is reached through a translated port, the same offset is assumed for
+//! its siblings.
 
 use futures::future::try_join_all;
 
@@ -11,7 +11,7 @@ use crate::{
     survey::fields, wire::Connection,
 };
 
-/// The nodes that were named, each followed by the others of its process that were not.
+/// Returns the named nodes, each followed by the other nodes of its process that were not named.
 pub async fn whole(named: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Endpoint>> {
     let neighbours = try_join_all(
         named.iter().map(|node| while_restarting(async move || ask(node, password).await)),
@@ -28,14 +28,14 @@ fn line_up(named: &[Address], neighbours: Vec<Vec<Address>>) -> Vec<Address> {
             .into_iter()
             .filter(|other| !named.contains(other) && !all.contains(other))
             .collect();
-        // One that is named twice stays so: somebody should be told.
+        // Keep duplicates, so that validation reports them.
         all.push(node.clone());
         all.extend(unnamed);
     }
     all
 }
 
-/// The other nodes in the process of this one.
+/// Returns the addresses of the other nodes in this node's process.
 async fn ask(node: &Endpoint, password: Option<&str>) -> Outcome<Vec<Address>> {
     let mut connection = Connection::open(node, password).await?;
     let info = fields(&connection.call(&["INFO", "server"]).await?);
@@ -46,7 +46,8 @@ async fn ask(node: &Endpoint, password: Option<&str>) -> Outcome<Vec<Address>> {
     Ok(row.zip(own).map_or_else(Vec::new, |(row, own)| neighbours(node, own, row)))
 }
 
-/// Where the other nodes of a row are reached, given where the one is that listens on `own`.
+/// Maps the other ports of a range to addresses, given the address of the node that listens on
+/// `own`.
 fn neighbours(node: &Address, own: u16, (first, last): (u16, u16)) -> Vec<Address> {
     let others = (first..=last).filter(|port| *port != own);
     let shift = i32::from(node.port) - i32::from(own);

@@ -1,5 +1,5 @@
-//! Who the tool is to the nodes. It is one user for as long as it runs, whatever it talks to; only to a
-//! Redis or Valkey it may be another.
+//! Credentials. One user name applies to all Quoris nodes for the whole run; an external Redis or
+//! Valkey server can have its own.
 
 use std::sync::OnceLock;
 
@@ -7,7 +7,7 @@ use crate::args::Side;
 
 static USER: OnceLock<String> = OnceLock::new();
 
-/// Is this user from here on, and not the default one.
+/// Sets the ACL user for all later connections to Quoris nodes.
 pub fn begin(user: Option<&str>) {
     if let Some(user) = user {
         USER.set(user.to_owned()).expect("the command line is read once");
@@ -17,19 +17,19 @@ pub fn begin(user: Option<&str>) {
 /// A user and its password.
 #[derive(Clone, Debug)]
 pub struct Login {
-    /// Where it is that.
+    /// Whether the credentials are for the Quoris cluster or the external server.
     pub side: Side,
     user: Option<String>,
     password: Option<String>,
 }
 
 impl Login {
-    /// The user that the tool is to the nodes.
+    /// Returns the credentials for Quoris nodes.
     pub fn own(password: Option<&str>) -> Login {
         Login { side: Side::Cluster, ..Login::new(USER.get().map(String::as_str), password) }
     }
 
-    /// Somebody at a Redis or Valkey.
+    /// Returns credentials for an external Redis or Valkey server.
     pub fn new(user: Option<&str>, password: Option<&str>) -> Login {
         Login {
             side: Side::Old,
@@ -38,12 +38,11 @@ impl Login {
         }
     }
 
-    /// The password, if there is one.
     pub fn password(&self) -> Option<&str> {
         self.password.as_deref()
     }
 
-    /// What to say before anything else, if anything.
+    /// Returns the `AUTH` command to send after connecting, if one is needed.
     pub fn words(&self) -> Option<Vec<&str>> {
         command(self.user.as_deref(), self.password.as_deref())
     }
@@ -51,7 +50,7 @@ impl Login {
 
 fn command<'a>(user: Option<&'a str>, password: Option<&'a str>) -> Option<Vec<&'a str>> {
     match (user, password) {
-        // A user may need no password, and then takes any.
+        // A `nopass` user accepts any password.
         (Some(user), password) => Some(vec!["AUTH", user, password.unwrap_or_default()]),
         (None, Some(password)) => Some(vec!["AUTH", password]),
         (None, None) => None,

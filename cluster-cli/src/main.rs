@@ -1,9 +1,8 @@
-//! The binary `cluster-cli`: forms a Quoris cluster and looks after it.
+//! `cluster-cli`: creates and administers Quoris clusters.
 //!
-//! It is a client like any other: everything goes over RESP, through commands
-//! that any client could send; only `repair` and what is about segments of
-//! the log touch files of nodes. It knows the topology, the directives and the
-//! wire, never the engine.
+//! It is an ordinary RESP client and uses only commands that any client can send. Only `repair` and
+//! the subcommands that work on log segments access a node's files. It depends on the topology,
+//! configuration and protocol crates, but not on the engine.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -74,7 +73,7 @@ fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .expect("an event loop needs a few file descriptors only");
+        .expect("failed to create the Tokio runtime");
     let outcome = tls::begin(&cli.tls).and_then(|()| runtime.block_on(run(&cli.command)));
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,5 +1,5 @@
-//! What a backup consists of: `manifest.json` beside the files. It is written last, so a directory
-//! that has one is complete.
+//! A backup's `manifest.json`. It is written last, so a directory that has one holds a complete
+//! backup.
 
 use std::{
     fs::{self, File},
@@ -16,7 +16,6 @@ use crate::{
     view::SLOT_COUNT,
 };
 
-/// Its name.
 pub const NAME: &str = "manifest.json";
 
 /// The file with users, roles and settings.
@@ -25,18 +24,18 @@ pub const CONFIG_NAME: &str = "config.txt";
 /// Format 1 has no users or settings, and its slots are those of the topology before the snapshots.
 pub const FORMAT: u32 = 2;
 
-/// What RDB files end with.
+/// The checksum algorithm of RDB files.
 pub static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 const CHECKSUM_BYTES: u64 = 8;
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A whole backup.
+/// The contents of `manifest.json`.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Manifest {
-    /// The version of this form.
+    /// The manifest format version.
     pub format: u32,
-    /// The id of the cluster.
+    /// The cluster ID.
     pub cluster: String,
     /// One file for each shard.
     pub shards: Vec<ShardFile>,
@@ -48,28 +47,28 @@ pub struct Manifest {
 /// The state of a shard at one index of its log, as an RDB file.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct ShardFile {
-    /// Its name in the directory.
+    /// The file name within the backup directory.
     pub file: String,
-    /// The id of the shard.
+    /// The shard ID.
     pub shard: String,
     /// The slots that are restored from this file, as inclusive ranges.
     pub slots: Vec<(u16, u16)>,
-    /// Which node it is from.
+    /// The address of the node that took the snapshot.
     pub node: String,
-    /// The last entry of the log in it.
+    /// The index of the last log entry included.
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// When it was taken, by that node's clock, in milliseconds since 1970.
+    /// When the snapshot was taken, in Unix milliseconds by that node's clock.
     pub taken_ms: u64,
-    /// How long it is.
+    /// The file size.
     pub bytes: u64,
-    /// The checksum at its end, in hexadecimal digits.
+    /// The checksum at the end of the file, in hex.
     pub crc64: String,
 }
 
 impl Manifest {
-    /// Of these files.
+    /// Creates a manifest. `config` is the content of [`CONFIG_NAME`].
     pub fn new(cluster: String, shards: Vec<ShardFile>, config: &[u8]) -> Self {
         Self { format: FORMAT, cluster, shards, config_crc64: Some(crc64_hex(config)) }
     }
@@ -82,15 +81,15 @@ impl Manifest {
             Failure::refused(format!("{path}: {error}; only a complete backup has this file"))
         })?;
         let unfit = |problem: String| {
-            Failure::refused(format!("{}: not the manifest of a backup: {problem}", path.display()))
+            Failure::refused(format!("{}: invalid backup manifest: {problem}", path.display()))
         };
         let manifest: Self =
             serde_json::from_slice(&bytes).map_err(|error| unfit(error.to_string()))?;
         if !(1..=FORMAT).contains(&manifest.format) {
-            return Err(unfit(format!("form {} is unknown to this release", manifest.format)));
+            return Err(unfit(format!("unsupported format {}", manifest.format)));
         }
         if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
-            return Err(unfit(format!("{} is not a file beside it", shard.file)));
+            return Err(unfit(format!("{} is not a file in the backup directory", shard.file)));
         }
         let mut ranges = manifest.shards.iter().flat_map(|shard| &shard.slots);
         if let Some((first, last)) = ranges.find(|(a, b)| a > b || usize::from(*b) >= SLOT_COUNT) {
@@ -102,7 +101,7 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Makes a backup complete; durable on return.
+    /// Writes the manifest atomically and durably, which completes the backup.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let temporary = dir.join("manifest.tmp");
         let mut file = create_private(&temporary)?;
@@ -123,8 +122,8 @@ pub fn crc64_hex(bytes: &[u8]) -> String {
     format!("{:016x}", CRC64.checksum(bytes))
 }
 
-/// The length of an RDB file and the checksum at its end, which is compared with what is before it.
-/// Redis can be told to write zero instead.
+/// Verifies an RDB file's trailing checksum and returns the file's length and checksum. A zero
+/// checksum, which Redis writes with `rdbchecksum no`, is accepted.
 pub fn verify(path: &Path) -> Outcome<(u64, u64)> {
     let unreadable = |error| Failure::refused(format!("{}: {error}", path.display()));
     let mut file = File::open(path).map_err(unreadable)?;
@@ -146,7 +145,7 @@ pub fn verify(path: &Path) -> Outcome<(u64, u64)> {
     Ok((len, found))
 }
 
-/// What is said of a file that is not what it was.
+/// Returns the error for a checksum mismatch.
 pub fn damaged(path: &Path) -> Failure {
     Failure::refused(format!(
         "{}: the file is damaged: its checksum does not match; use another copy",

@@ -1,4 +1,4 @@
-//! How a person names a shard or a node; [`quoris_survey::naming`] says how they are named to a person.
+//! Resolves the shard and node names given on the command line.
 
 pub use quoris_survey::naming::{letter, short};
 
@@ -8,15 +8,15 @@ use crate::{
     view::{Member, Shard, View},
 };
 
-/// Fewer digits of an id are too easily those of another.
+/// Shorter ID prefixes would too easily match the wrong node or shard.
 const ID_DIGITS_MIN: usize = 4;
 
-/// Finding what a person has named.
+/// Looks up shards and nodes by user-supplied names.
 pub trait Named {
-    /// The place of the shard that is named by its letter, its id or one of its nodes.
+    /// Returns the index of the shard identified by its letter, an ID prefix or one of its nodes.
     fn shard_place(&self, name: &str) -> Outcome<usize>;
 
-    /// The node that is named by its address or its id.
+    /// Returns the node identified by its address or an ID prefix.
     fn member_named(&self, name: &str) -> Outcome<&Member>;
 }
 
@@ -34,10 +34,10 @@ impl Named for View {
         match (found.next(), found.next()) {
             (Some((place, _)), None) => Ok(place),
             (None, _) => Err(Failure::refused(format!(
-                "no shard is called {name:?}; name one of its nodes, its letter in `cluster-cli \
-                 status`, or its id"
+                "unknown shard {name:?}; specify one of its nodes, its letter in `cluster-cli \
+                 status`, or its ID"
             ))),
-            _ => Err(Failure::refused(format!("{name:?} is the beginning of several ids"))),
+            _ => Err(Failure::refused(format!("{name:?} is an ambiguous ID prefix"))),
         }
     }
 
@@ -46,9 +46,9 @@ impl Named for View {
         match (found.next(), found.next()) {
             (Some(member), None) => Ok(member),
             (None, _) => Err(Failure::refused(format!(
-                "{name} is no node of this cluster; `cluster-cli status` lists them"
+                "{name} is not a node of this cluster; `cluster-cli status` lists the nodes"
             ))),
-            _ => Err(Failure::refused(format!("{name:?} is the beginning of several ids"))),
+            _ => Err(Failure::refused(format!("{name:?} is an ambiguous ID prefix"))),
         }
     }
 }

@@ -1,28 +1,28 @@
-//! Where the tool writes. A reader that has gone away (`… | head`, a terminal
-//! that was closed) is no failure, and must not keep `demo` from stopping its
-//! nodes, so the standard macros, which panic then, are not used.
+//! Writes to standard output and standard error, ignoring write errors. The standard macros panic
+//! on a closed pipe or terminal (`… | head`), which would keep `demo` from stopping its nodes.
 
 use std::{
     fmt::Display,
     io::{self, Write},
 };
 
-/// A line of the result.
+/// Writes a line to standard output.
 pub fn say(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// [`say`], for whoever has to end when nobody reads any more.
+/// Like [`print_line`], but returns the error, for commands that should stop when the reader is
+/// gone.
 pub fn try_say(line: impl Display) -> io::Result<()> {
     writeln!(io::stdout(), "{line}")
 }
 
-/// Lines of the result that end where they should.
+/// Writes text to standard output without adding a newline, and flushes it.
 pub fn show(text: impl Display) {
     let _ = write!(io::stdout(), "{text}").and_then(|()| io::stdout().flush());
 }
 
-/// A line about what is going on.
+/// Writes a line to standard error.
 pub fn tell(line: impl Display) {
     let _ = writeln!(io::stderr(), "{line}");
 }

@@ -1,5 +1,4 @@
-//! What a package of the tool brings besides it: completions for shells, and
-//! manual pages. Both are made from the command line's own declaration.
+//! Generates shell completions and man pages from the clap definition of the command line.
 
 use std::path::Path;
 
@@ -22,18 +21,18 @@ pub fn completions(shell: Shell) {
     show(String::from_utf8_lossy(&script));
 }
 
-/// Prints the manual page; with a directory, writes that and one for each command into it.
+/// Prints the main man page or, if `dir` is given, writes one page per subcommand into it.
 pub fn man(dir: Option<&Path>) -> Outcome {
     let Some(dir) = dir else {
         let mut page = Vec::new();
         let rendered = Man::new(Cli::command()).render(&mut page);
-        rendered.expect("a vector takes all that is written to it");
+        rendered.expect("writing to a Vec cannot fail");
         show(String::from_utf8_lossy(&page));
         return Ok(());
     };
     clap_mangen::generate_to(Cli::command(), dir).map_err(|error| {
-        Failure::refused(format!("cannot write the pages into {}: {error}", dir.display()))
+        Failure::refused(format!("cannot write the man pages to {}: {error}", dir.display()))
     })?;
-    say(format_args!("wrote the pages into {}", dir.display()));
+    say(format_args!("wrote the man pages to {}", dir.display()));
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! `cluster-cli ping`: whether one node answers, for health checks in containers
-//! that hold nothing but Quoris.
+//! `cluster-cli ping`: checks that one node responds. Intended for health checks in containers that
+//! have no other client.
 
 use crate::{
     address::Address,
@@ -8,11 +8,10 @@ use crate::{
     wire::Connection,
 };
 
-/// Asks one node, and nobody else.
 pub async fn run(node: &Address, password: Option<&str>) -> Outcome {
     let reply = Connection::ping(node, password).await?;
     if reply.as_str() != Some("PONG") {
-        return Err(Failure::unreachable(format!("{node} answered {reply:?} instead of PONG")));
+        return Err(Failure::unreachable(format!("{node} replied {reply:?} instead of PONG")));
     }
     say("PONG");
     Ok(())

@@ -1,5 +1,5 @@
-//! The plan that `create` sends to every node: drawn by `quoris-topology`, which
-//! the nodes use as well, from what they said and some randomness.
+//! Builds and describes the plan that `create` sends to every node. The placement itself is done by
+//! `quoris-topology`.
 
 use std::collections::BTreeSet;
 
@@ -15,12 +15,11 @@ use crate::{
     view::slot_ranges,
 };
 
-/// What `create` learnt about a node before planning.
+/// A node's ID and address, as input to the planner.
 #[derive(Clone, Debug)]
 pub struct Candidate {
-    /// The id that the node gave itself.
     pub id: NodeId,
-    /// Where clients and the other nodes reach it.
+    /// The address at which clients and peers reach the node.
     pub place: Place,
 }
 
@@ -28,8 +27,8 @@ pub struct Candidate {
 pub fn draw(candidates: &[Candidate], replicas: usize) -> Outcome<Plan> {
     if !matches!(replicas, 0 | 2 | 4) {
         return Err(Failure::refused(
-            "--replicas must be 0, 2 or 4: a shard has 1, 3 or 5 nodes, so that one or two may \
-             fail and a majority is left",
+            "--replicas must be 0, 2 or 4: a shard needs an odd number of nodes (1, 3 or 5) \
+             for its quorum",
         ));
     }
     let nodes = candidates.iter().map(|candidate| (candidate.id, candidate.place.clone()));
@@ -46,7 +45,7 @@ pub fn draw(candidates: &[Candidate], replicas: usize) -> Outcome<Plan> {
     Plan::new(nodes.collect(), options).map_err(|error| Failure::refused(way_out(&error)))
 }
 
-/// The plan as a person reads it, without the secret.
+/// Formats the plan as a table, without the secret.
 pub fn describe(plan: &Plan) -> String {
     let address = |id: &NodeId| {
         plan.node(*id)
@@ -68,12 +67,13 @@ pub fn describe(plan: &Plan) -> String {
     layout(&["SHARD", "SLOTS", "FIRST LEADER", "FOLLOWERS"], &rows, &[])
 }
 
-/// What the plan's author may not have intended, each thing said once.
+/// Returns the plan's warnings, deduplicated.
 pub fn warnings(plan: &Plan) -> BTreeSet<String> {
     let warnings = plan.validate().expect("the planner checked it");
     let text = |warning: PlanWarning| match warning {
         PlanWarning::HostHoldsMajority { host, .. } => {
-            format!("some shards have most of their nodes on host {host}, and stop with it")
+            format!("some shards have a quorum of their nodes on host {host} and become unavailable \
+             if it fails")
         }
         PlanWarning::EvenShard { .. } => warning.to_string(),
     };
@@ -89,11 +89,11 @@ fn way_out(error: &PlanError) -> String {
     }
 }
 
-/// What nobody can guess.
+/// Returns random bytes from the operating system's secure generator.
 pub fn random_bytes<const COUNT: usize>() -> Outcome<[u8; COUNT]> {
     let mut bytes = [0; COUNT];
     OsRng.try_fill_bytes(&mut bytes).map_err(|error| {
-        Failure::refused(format!("the operating system gives no random bytes: {error}"))
+        Failure::refused(format!("cannot get random bytes from the operating system: {error}"))
     })?;
     Ok(bytes)
 }

@@ -1,10 +1,10 @@
-//! The node's program, which some commands start.
+//! Locates the `quoris-node` binary, which some commands run.
 
 use std::path::{Path, PathBuf};
 
 use crate::failure::{Failure, Outcome};
 
-/// The one that was named, or the one beside this program.
+/// Returns `named` or, by default, the `quoris-node` next to this executable.
 pub fn node_program(named: Option<&Path>) -> Outcome<PathBuf> {
     let program = match named {
         Some(program) => program.to_owned(),
@@ -14,7 +14,7 @@ pub fn node_program(named: Option<&Path>) -> Outcome<PathBuf> {
         return Ok(program);
     }
     Err(Failure::refused(format!(
-        "there is no node program at {}; build it or name it with --node-binary",
+        "quoris-node not found at {}; build it or pass --node-binary",
         program.display()
     )))
 }

@@ -1,5 +1,5 @@
-//! Says how far a command is: a spinner on a terminal, plain lines elsewhere,
-//! nothing when the result is JSON. Always on standard error.
+//! Progress reporting on standard error: a spinner on a terminal, plain lines otherwise, and
+//! nothing with `--json`.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -12,14 +12,14 @@ use crate::output::tell;
 pub enum Progress {
     /// A terminal.
     Spinner(ProgressBar),
-    /// A file or a pipe; holds what was said last, so that nothing is repeated.
+    /// A file or a pipe. Holds the last line, to suppress repeats.
     Lines(String),
-    /// JSON was asked for.
+    /// No output, for `--json`.
     Quiet,
 }
 
 impl Progress {
-    /// Progress to where standard error goes.
+    /// Chooses the mode from whether standard error is a terminal.
     pub fn new(quiet: bool) -> Self {
         if quiet {
             return Self::Quiet;
@@ -34,12 +34,12 @@ impl Progress {
         Self::Spinner(bar)
     }
 
-    /// Whether what is shown is replaced by what comes next.
+    /// Whether each update overwrites the previous one.
     pub fn is_live(&self) -> bool {
         matches!(self, Self::Spinner(_))
     }
 
-    /// Shows what is being done now.
+    /// Shows the current step.
     pub fn step(&mut self, text: impl Into<String>) {
         let text = text.into();
         match self {
@@ -52,7 +52,7 @@ impl Progress {
         }
     }
 
-    /// Shows how much is done, from 0 to 1, as a bar; elsewhere as a line for each tenth.
+    /// Shows the fraction done (0 to 1): as a bar on a terminal, and otherwise as a line every 10%.
     pub fn part(&mut self, part: f64, text: impl Into<String>) {
         match self {
             Self::Spinner(bar) => {
@@ -78,14 +78,14 @@ impl Progress {
         }
     }
 
-    /// Leaves the line to whatever is printed next.
+    /// Clears the progress line.
     pub fn finish(self) {
         drop(self);
     }
 }
 
 impl Drop for Progress {
-    /// What is only of passing interest is wiped, after a failure too.
+    /// Clears the spinner, also when a command fails.
     fn drop(&mut self) {
         if let Self::Spinner(bar) = self {
             bar.finish_and_clear();

@@ -1,5 +1,5 @@
-//! Nodes that are to belong to a cluster, as they are found: who they are, where
-//! they want to be reached, and whether they are empty and alone.
+//! Inspects the nodes that are to form or join a cluster: their IDs, their announced addresses, and
+//! whether they are empty and standalone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,12 +39,12 @@ pub async fn while_restarting<T>(attempt: impl AsyncFn() -> Outcome<T>) -> Outco
     }
 }
 
-/// A node as it was found.
+/// The inspected state of a node that is to form or join a cluster.
 #[derive(Clone)]
 pub struct Recruit {
-    /// Where it was found.
+    /// The address at which the node was contacted.
     pub address: Address,
-    /// What a plan has to know of it.
+    /// The input to the planner.
     pub candidate: Candidate,
     /// `cluster-zone`; empty if it is not set.
     pub zone: String,
@@ -68,7 +68,7 @@ impl JoinState {
         matches!(self, Self::Waiting | Self::Claimed)
     }
 
-    /// Reads it from the fields of `CLUSTER INFO`.
+    /// Parses the state from the fields of `CLUSTER INFO`.
     pub fn of(info: &Fields) -> Self {
         match info.get("cluster_join_state").map(String::as_str) {
             Some("waiting") => Self::Waiting,
@@ -79,13 +79,13 @@ impl JoinState {
     }
 }
 
-/// What the named nodes are, taken together.
+/// The combined state of the nodes given to `create`.
 pub enum Found {
-    /// Each is empty and alone: they can be made one cluster.
+    /// All nodes are empty and standalone, so they can form a cluster.
     Fresh(Vec<Candidate>),
-    /// They are one cluster already, with nobody else in it.
+    /// The nodes already form a cluster that has no other members.
     Formed(View),
-    /// The same, but these nodes have not received the plan, because `create` was interrupted.
+    /// An earlier `create` was interrupted, and some nodes have not received the plan.
     Partial {
         /// The cluster as it was planned.
         view: View,
@@ -97,7 +97,7 @@ pub enum Found {
 }
 
 impl Found {
-    /// The nodes to plan with; none if they already are the cluster asked for.
+    /// Returns the nodes to plan with, or `None` if they already form the requested cluster.
     pub fn candidates(&self, replicas: usize) -> Outcome<Option<&[Candidate]>> {
         match self {
             Self::Fresh(candidates) => Ok(Some(candidates)),
@@ -115,8 +115,8 @@ impl Found {
     }
 }
 
-/// Asks the nodes that `create` is to make a cluster of, changing nothing. Also returns the
-/// [`Recruit::endpoint`] of each.
+/// Inspects the nodes given to `create`, without changing them. Also returns the
+/// [`NewNode::endpoint`] of each.
 pub async fn inspect(
     nodes: &[Endpoint],
     password: Option<&str>,
@@ -125,8 +125,8 @@ pub async fn inspect(
     Ok((judge(&recruits)?, recruits.iter().map(Recruit::endpoint).collect()))
 }
 
-/// Asks the nodes that are to join this cluster, changing nothing. Those that are in it already
-/// have been invited before, and are welcome.
+/// Inspects nodes that are to join `cluster`, without changing them. Nodes that were already
+/// invited are accepted, so that the command can be rerun.
 pub async fn newcomers(
     nodes: &[Endpoint],
     password: Option<&str>,
@@ -141,7 +141,7 @@ pub async fn newcomers(
         if recruit.has_joined() {
             let peers = recruit.view.members().count() as u64;
             return Err(Failure::refused(format!(
-                "{} belongs to another cluster, of {}; name empty nodes only",
+                "{} belongs to another cluster, of {}; specify only empty nodes",
                 recruit.address,
                 counted(peers, "node")
             )));
@@ -155,7 +155,7 @@ pub async fn newcomers(
 pub async fn ask_all(nodes: &[Endpoint], password: Option<&str>) -> Outcome<Vec<Recruit>> {
     let mut named = BTreeSet::new();
     if let Some(node) = nodes.iter().find(|node| !named.insert(*node)) {
-        return Err(Failure::refused(format!("{node} is named twice; name each node once")));
+        return Err(Failure::refused(format!("{node} is named twice; specify each node once")));
     }
     // The cluster ID of a node changes when it joins, so each attempt starts from the address.
     let ask = |node: &Endpoint| {
@@ -166,7 +166,6 @@ pub async fn ask_all(nodes: &[Endpoint], password: Option<&str>) -> Outcome<Vec<
 }
 
 impl Recruit {
-    /// Its node ID.
     pub fn id(&self) -> String {
         self.candidate.id.to_string()
     }
@@ -210,14 +209,14 @@ impl Recruit {
         let first =
             if self.awaits_join() { " after CONFIG SET cluster-require-join no" } else { "" };
         Err(Failure::refused(format!(
-            "{} holds {}; name empty nodes only, or empty it with FLUSHALL{first}",
+            "{} holds {}; specify only empty nodes, or empty it with FLUSHALL{first}",
             self.address,
             counted(self.key_count, "key")
         )))
     }
 }
 
-/// The nodes by their ids, no two of which may be the same.
+/// Maps node IDs to addresses, and fails on a duplicate ID.
 fn distinct(recruits: &[Recruit]) -> Outcome<BTreeMap<String, &Address>> {
     let mut ids = BTreeMap::new();
     for Recruit { candidate, address, .. } in recruits {
@@ -238,13 +237,13 @@ fn judge(recruits: &[Recruit]) -> Outcome<Found> {
         let peers: BTreeSet<&str> = recruit.view.members().map(|peer| peer.id.as_str()).collect();
         if !ids.keys().map(String::as_str).eq(peers.iter().copied()) {
             return Err(Failure::refused(format!(
-                "{} already belongs to a cluster of {}; name empty nodes only",
+                "{} already belongs to a cluster of {}; specify only empty nodes",
                 recruit.address,
                 counted(peers.len() as u64, "node")
             )));
         }
     }
-    // One standalone node is a whole cluster from its first start on.
+    // A single standalone node is already a complete cluster.
     if members.len() == recruits.len() || matches!(recruits, [only] if !only.awaits_join()) {
         return Ok(Found::Formed(recruits[0].view.clone()));
     }
@@ -268,12 +267,12 @@ fn judge(recruits: &[Recruit]) -> Outcome<Found> {
     Ok(Found::Fresh(recruits.iter().map(|recruit| recruit.candidate.clone()).collect()))
 }
 
-/// Asks one node, changing nothing.
+/// Inspects one node without changing it.
 pub async fn ask(address: &Endpoint, password: Option<&str>) -> Outcome<Recruit> {
     let mut node = Connection::open(address, password).await?;
     let id = node.call(&["CLUSTER", "MYID"]).await?.text().unwrap_or_default();
     let id: NodeId = id.parse().map_err(|_| {
-        Failure::refused(format!("{address} calls itself {id:?}, which is no node id"))
+        Failure::refused(format!("{address} returned an invalid node ID: {id:?}"))
     })?;
     let view = node.view().await?;
     let info = fields(&node.call(&["CLUSTER", "INFO"]).await?);
@@ -290,8 +289,8 @@ pub async fn ask(address: &Endpoint, password: Option<&str>) -> Outcome<Recruit>
     })
 }
 
-/// Where the node is to be reached: what it was told to announce, else where it
-/// was found.
+/// Returns the address to record for a node: its `cluster-announce-*` settings, falling back to the
+/// address at which it was contacted.
 fn place(found_at: &Address, settings: &BTreeMap<String, String>) -> Outcome<Place> {
     let text = |name: &str| settings.get(name).filter(|value| !value.is_empty()).cloned();
     let port = |name: &str| text(name)?.parse().ok().filter(|port| *port != 0);
@@ -304,7 +303,8 @@ fn place(found_at: &Address, settings: &BTreeMap<String, String>) -> Outcome<Pla
         .or_else(|| main_port.checked_add(BUS_PORT_OFFSET))
         .ok_or_else(|| {
             Failure::refused(format!(
-                "{found_at} has no room for a bus port {BUS_PORT_OFFSET} above; set cluster-port"
+                "the default bus port of {found_at} (client port + {BUS_PORT_OFFSET}) is out \
+                 of range; set cluster-port"
             ))
         })?;
     Ok(Place {
@@ -317,7 +317,7 @@ fn place(found_at: &Address, settings: &BTreeMap<String, String>) -> Outcome<Pla
     })
 }
 
-/// What the node was told to announce.
+/// Reads the directives that determine a node's announced address.
 async fn settings(node: &mut Connection) -> Outcome<BTreeMap<String, String>> {
     let names = [
         "cluster-announce-ip",
@@ -372,7 +372,7 @@ mod tests {
     fn refusal(recruits: &[Recruit]) -> String {
         match judge(recruits) {
             Err(failure) => failure.to_string(),
-            Ok(_) => panic!("they were not refused"),
+            Ok(_) => panic!("the nodes were not rejected"),
         }
     }
 

@@ -1,10 +1,11 @@
-//! `cluster-cli repair`: gives a node back what its disk has lost, from the others of its shard.
+//! `cluster-cli repair`: restores a stopped node's damaged data directory from the other replicas
+//! of its shard.
 //!
-//! All replicas of a shard have the same log, so any snapshot will do that is not older than what the
-//! node still has. Who the node is and whom it has voted for stay as they are: it comes back as the one
-//! it was. Should its log be damaged, it is put aside as well. That is safe because the snapshot has
-//! everything that the shard's leader has applied after the node stopped, and so whatever the node has
-//! helped to confirm. So are files with writes that the rest of the shard has lost with its power.
+//! All replicas of a shard have the same log, so any snapshot works that is not older than the
+//! node's remaining state. The node keeps its ID and its vote, and rejoins as the same member. A
+//! damaged log is moved aside. That is safe because the snapshot includes everything that the
+//! leader applied after the node stopped, and therefore every entry that the node helped to commit.
+//! Files with writes that the rest of the shard lost in a power failure are moved aside too.
 
 use std::{
     fs,
@@ -29,7 +30,6 @@ use crate::{
     wire::Connection,
 };
 
-/// Runs the command.
 pub async fn run(args: &Repair) -> Outcome {
     let password = args.access.password.as_deref();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -41,7 +41,7 @@ pub async fn run(args: &Repair) -> Outcome {
     let is_mine = |shard: &&Shard| shard.members.iter().any(|it| it.id == data.node_id());
     let shard = survey.view.shards.iter().find(is_mine).ok_or_else(|| {
         let (id, dir) = (data.node_id(), args.dir.display());
-        Failure::refused(format!("{dir}: the cluster does not know its node, {id}"))
+        Failure::refused(format!("{dir}: node {id} is not a member of this cluster"))
     })?;
     prove(shard, password).await?;
     let mut progress = Progress::new(args.output.json);
@@ -53,7 +53,7 @@ pub async fn run(args: &Repair) -> Outcome {
     let checksum = u64::from_str_radix(&taken.file.crc64, 16).unwrap_or_default();
     let mut copy = snapshots.receive(checksum).map_err(|error| unfit(&error))?;
     let write = |at, piece: &[u8]| copy.write(at, piece).map_err(|error| unfit(&error));
-    taken.fetch(write, "fetching it", &mut progress).await?;
+    taken.fetch(write, "downloading the snapshot", &mut progress).await?;
     let file = copy.finish(checksum).map_err(|error| unfit(&error))?;
     while let Some(newest) = snapshots.latest().map_err(|error| unfit(&error))?
         && newest.meta().term < file.meta().term
@@ -78,7 +78,7 @@ pub async fn run(args: &Repair) -> Outcome {
              the shard has lost can be listed with `cluster-cli log print`"
         ));
     }
-    say("nothing else was changed: start the node");
+    say("repair complete; start the node");
     Ok(())
 }
 
@@ -99,7 +99,8 @@ fn accept_loss(disk: &dyn Disk, data: &DataDir, args: &Repair) -> Outcome {
     Ok(())
 }
 
-/// Makes sure that the node does not run and will not.
+/// Opens and locks the data directory, which guarantees that the node is not running and cannot
+/// start.
 fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Outcome<DataDir> {
     if !dir.join("node.id").is_file() {
         let dir = dir.display();
@@ -108,17 +109,17 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Outcome<DataDir> {
     DataDir::open(disk, dir, [0; 20]).map_err(|error| Failure::refused(error.to_string()))
 }
 
-/// Has the leader show that it leads: one that has been cut off may lack what was confirmed since.
+/// Confirms leadership with a linearizable read. A partitioned leader might lack committed entries.
 async fn prove(shard: &Shard, password: Option<&str>) -> Outcome {
     let Some(leader) = shard.leader() else {
-        return Err(Failure::refused("nobody leads the node's shard; see `cluster-cli check`"));
+        return Err(Failure::refused("the node's shard has no leader; see `cluster-cli check`"));
     };
     let mut leader = Connection::open(&leader.endpoint(), password).await?;
     leader.call(&["DBSIZE"]).await.map(|_| ())
 }
 
-/// Opens the log as the node will; renames its directory if that is refused, or if the shard has
-/// gone another way before its end.
+/// Opens the log as the node would. Renames its directory if the log is corrupt or has diverged
+/// from the shard's, and returns the new path.
 fn put_log_aside(
     disk: &Arc<dyn Disk>,
     aof: &Path,

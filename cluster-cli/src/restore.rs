@@ -1,8 +1,9 @@
-//! `cluster-cli restore`: brings a backup, or a single RDB file of Redis or Valkey, into a cluster of
-//! any number of shards.
+//! `cluster-cli restore`: loads a backup, or a single RDB file from Redis or Valkey, into a cluster
+//! with any number of shards.
 //!
-//! The tool does not know the form of values. It hands the files to a node, piece by piece, gets the
-//! requests that make what is in them, and sends each to whoever leads the key's slot now.
+//! `cluster-cli` cannot decode values. It sends each file in chunks to a node (`CLUSTER UNPACK`),
+//! receives the commands that recreate the contents, and sends each command to the current leader
+//! for its key's slot.
 
 use std::{
     cell::RefCell, collections::BTreeMap, fs::File, io::Read as _, path::Path, time::Duration,
@@ -32,23 +33,23 @@ use crate::{
     writer::{PATIENCE, Request, Writer},
 };
 
-/// Unpacked at once.
+/// The number of file bytes in one `CLUSTER UNPACK`.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// How often a file is started, because the node that unpacks it can fail.
+/// How often a file is tried, because the node that unpacks it can fail.
 const UNPACK_ATTEMPTS: u32 = 5;
 
 /// A node above its `maxmemory` starts to evict within this time.
 const EVICTION_DELAY: Duration = Duration::from_millis(500);
 
-/// Runs the command.
 pub async fn run(args: &Restore) -> Outcome {
     let password = args.access.password.as_deref();
     let mut progress = Progress::new(args.output.json);
     let plan = plan(args, &mut progress).await?;
     if let Some(missing) = plan.missing.as_ref().filter(|_| !args.allow_partial) {
         return Err(Failure::refused(format!(
-            "{missing}; nothing was changed (--allow-partial restores what is there)"
+            "{missing}; nothing was changed (use --allow-partial to restore the available \
+             data)"
         )));
     }
     let before = survey::take(&args.node, password).await?;
@@ -97,7 +98,7 @@ pub async fn run(args: &Restore) -> Outcome {
 async fn plan(args: &Restore, progress: &mut Progress) -> Outcome<Plan> {
     if args.from.is_file() {
         if args.point.until.is_some() {
-            return Err(Failure::refused("--until needs the directory of a backup, not one file"));
+            return Err(Failure::refused("--until requires a backup directory, not a single file"));
         }
         progress.step(format!("verifying {}", args.from.display()));
         return Plan::of_file(&args.from);
@@ -230,12 +231,13 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// Refuses a cluster that cannot take all keys, or has some already and is not meant to.
+/// Rejects a cluster with unowned slots, and a non-empty cluster unless `may_replace` is set and
+/// confirmed.
 pub fn check(survey: &Survey, may_replace: bool, yes: bool) -> Outcome {
     let gaps = survey.view.uncovered();
     if !gaps.is_empty() {
         let gaps = slot_ranges(&gaps);
-        return Err(Failure::refused(format!("nobody owns slots {gaps}; see `cluster-cli check`")));
+        return Err(Failure::refused(format!("no shard owns slots {gaps}; see `cluster-cli check`")));
     }
     let most = survey.reports().map(|report| report.key_count).max().unwrap_or(0);
     if most == 0 {
@@ -243,15 +245,16 @@ pub fn check(survey: &Survey, may_replace: bool, yes: bool) -> Outcome {
     }
     if !may_replace {
         return Err(Failure::refused(
-            "the cluster is not empty; add --replace to overwrite keys of the same names and keep \
-             the others",
+            "the cluster is not empty; add --replace to overwrite existing keys with the same \
+             names and keep the others",
         ));
     }
-    confirm("Overwrite keys of the same names?", yes)
+    confirm("Overwrite existing keys with the same names?", yes)
 }
 
-/// Brings the wanted keys of an RDB file, which has a length and a name to people, to where they go.
-/// `unpacker` is a node of Quoris, which only has to understand the file. Returns how many there were.
+/// Loads the selected keys of an RDB file into the target and returns their number. `file` is the
+/// path, length and display name. `unpacker` is a connection to any Quoris node, which only decodes
+/// the file.
 pub async fn load(
     file: (&Path, u64, &str),
     unpacker: Connection,
@@ -282,12 +285,12 @@ async fn load_filtered(
         let mut request = Vec::new();
         let words = [&b"CLUSTER"[..], b"UNPACK", &piece[..got]];
         encode_command(&mut request, words.into_iter());
-        // The next requests are made while the last ones are carried out.
+        // Unpack the next chunk while the previous commands are delivered.
         let (reply, delivered) =
             tokio::join!(unpacker.pipeline(&request, 1, PATIENCE), target.deliver(waiting));
         delivered?;
         target.deliver(std::mem::take(&mut protections)).await?;
-        let reply = reply?.pop().expect("one was asked for");
+        let reply = reply?.pop().expect("one request was sent");
         if let Some(text) = reply.as_error() {
             return Err(Failure::refused(format!("{name}: {text}")));
         }
@@ -308,8 +311,9 @@ async fn load_filtered(
     Ok(keys)
 }
 
-/// Makes the libraries of functions, which any leader takes for all shards, and returns the requests
-/// that make keys. `protections` receives the `BLESS` requests, which must be sent after those.
+/// Loads function libraries directly, because any leader accepts them for all shards, and returns
+/// the requests that create keys. `protections` receives the `BLESS` requests, which must be sent
+/// after those.
 async fn sort_out(
     unpacked: &Reply,
     db: &mut u16,

@@ -1,6 +1,6 @@
 //! Verifies a backup and plans which slots are restored from which file.
 //!
-//! `backup`, `backup verify`, `restore` and `log prune` all judge a backup with this code.
+//! `backup`, `backup verify`, `restore` and `log prune` all validate a backup with this code.
 
 use std::{
     fs,
@@ -22,7 +22,6 @@ use crate::{
 /// An RDB file whose checksum has been verified, and the part of it to restore.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// The file.
     pub path: PathBuf,
     /// Keys of other slots are skipped.
     pub slots: Vec<SlotRange>,
@@ -62,9 +61,7 @@ impl Plan {
 
 /// A backup whose files all match its manifest.
 pub struct VerifiedBackup {
-    /// Its directory.
     pub dir: PathBuf,
-    /// Its manifest.
     pub manifest: Manifest,
     /// For each file of the manifest.
     pub histories: Vec<History>,

@@ -1,4 +1,4 @@
-//! Which keys are copied from one place to another, and what they are called there.
+//! Filters and renames keys that are copied by `restore`, `import`, `export` and `compare`.
 
 use clap::Args;
 use quoris_resp::glob::{Case, matches};
@@ -6,32 +6,32 @@ use quoris_resp::glob::{Case, matches};
 /// A key and the number of its database.
 pub type Named = (u16, Vec<u8>);
 
-/// The keys that are wanted. Without any option, all of them as they are.
+/// Key filters and renames. By default, all keys are copied unchanged.
 #[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Options for a part of the keys")]
+#[command(next_help_heading = "Key selection options")]
 pub struct Selection {
-    /// Only keys whose names fit this pattern, or one of several; as in KEYS
+    /// Include only keys that match this glob-style pattern, as in KEYS (repeatable)
     #[arg(long = "match", value_name = "PATTERN")]
     wanted: Vec<String>,
-    /// No keys whose names fit this pattern
+    /// Skip keys that match this glob-style pattern (repeatable)
     #[arg(long = "exclude", value_name = "PATTERN")]
     unwanted: Vec<String>,
-    /// Names that begin with OLD begin with NEW there; the first of several that fits counts
+    /// Replace the key prefix OLD with NEW (repeatable; the first match applies)
     #[arg(long = "rename", value_name = "OLD=NEW", value_parser = prefixes)]
     renamed: Vec<(String, String)>,
-    /// Keys of the database OLD go to the database NEW
+    /// Copy the keys of database OLD to database NEW (repeatable)
     #[arg(long = "database", value_name = "OLD=NEW", value_parser = numbers)]
     databases: Vec<(u16, u16)>,
 }
 
 fn prefixes(text: &str) -> Result<(String, String), String> {
-    let (old, new) = text.split_once('=').ok_or("it has no =")?;
+    let (old, new) = text.split_once('=').ok_or("expected OLD=NEW")?;
     Ok((old.to_owned(), new.to_owned()))
 }
 
 fn numbers(text: &str) -> Result<(u16, u16), String> {
     let (old, new) = prefixes(text)?;
-    let number = |text: &str| text.parse().map_err(|_| format!("{text:?} is no database"));
+    let number = |text: &str| text.parse().map_err(|_| format!("{text:?} is not a database number"));
     Ok((number(&old)?, number(&new)?))
 }
 
@@ -46,7 +46,7 @@ impl Selection {
         !self.is_partial() && self.renamed.is_empty() && self.databases.is_empty()
     }
 
-    /// What a key is called where it goes; `None` if it is not wanted.
+    /// Maps a source key to its database and name in the target, or `None` if it is filtered out.
     pub fn target(&self, db: u16, key: &[u8]) -> Option<Named> {
         let fits = |patterns: &[String]| {
             patterns.iter().any(|pattern| matches(pattern.as_bytes(), key, Case::Sensitive))
@@ -61,7 +61,7 @@ impl Selection {
         Some((self.database(db), renamed.unwrap_or_else(|| key.to_vec())))
     }
 
-    /// All that a key may be called where it comes from.
+    /// Returns every source key that maps to this target key.
     pub fn origins(&self, db: u16, key: &[u8]) -> Vec<Named> {
         let moved = self.databases.iter().map(|(old, _)| *old);
         let databases: Vec<u16> =
@@ -76,7 +76,7 @@ impl Selection {
         all.filter(|(db, name)| self.target(*db, name).as_ref() == Some(&here)).collect()
     }
 
-    /// The database that the keys of `db` go to.
+    /// Maps a source database to its target database.
     pub fn database(&self, db: u16) -> u16 {
         self.databases.iter().find(|(old, _)| *old == db).map_or(db, |(_, new)| *new)
     }
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(some.origins(0, b"shop:user:1"), [named(1, "user:1"), named(0, "user:1")]);
         assert_eq!(some.origins(0, b"user:1"), [], "it would have been renamed");
         assert_eq!(some.origins(1, b"cart:1"), [], "nothing comes into that database");
-        assert_eq!(some.origins(0, b"somebody's"), []);
+        assert_eq!(some.origins(0, b"unrelated"), []);
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! The map of slots: who owns what, at a glance, in letters.
+//! Draws slot ownership as a grid of shard letters.
 
 use crate::{naming::letter, view::Owners};
 
 const CELL_SLOTS: usize = 64;
 const ROW_CELLS: usize = 64;
 
-/// Whoever owns most of the slots that a letter stands for; a point where that is nobody.
+/// Returns the most frequent owner in each cell of `cell_slots` slots; `None` stands for unowned.
 pub fn cells(owners: &Owners, cell_slots: usize) -> Vec<Option<usize>> {
     let owner_of = |cell: &[Option<usize>]| {
         let count = |owner| cell.iter().filter(|other| **other == owner).count();
@@ -14,7 +14,7 @@ pub fn cells(owners: &Owners, cell_slots: usize) -> Vec<Option<usize>> {
     owners.chunks(cell_slots).map(owner_of).collect()
 }
 
-/// Four rows of 4,096 slots, a letter for every 64.
+/// Draws four rows of 4,096 slots, with one letter per 64 slots and `.` for unowned ones.
 pub fn draw(owners: &Owners) -> String {
     let letters: Vec<char> =
         cells(owners, CELL_SLOTS).into_iter().map(|owner| owner.map_or('.', letter)).collect();

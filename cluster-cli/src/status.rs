@@ -1,4 +1,4 @@
-//! `cluster-cli status`: the cluster at a glance.
+//! `cluster-cli status`: prints a summary of the cluster, a table of its nodes and the slot map.
 
 use quoris_survey::document::{document, health, leader_keys};
 
@@ -18,7 +18,6 @@ use crate::{
     view::{Role, Shard, slot_ranges},
 };
 
-/// Runs the command.
 pub async fn run(args: &Target) -> Outcome {
     let password = args.access.password.as_deref();
     let survey = survey::take_confirmed(&args.node, password).await?;
@@ -32,7 +31,7 @@ pub async fn run(args: &Target) -> Outcome {
     Ok(())
 }
 
-/// The tables that a person reads.
+/// Formats the human-readable output.
 pub fn text(survey: &Survey, jobs: &[Job]) -> String {
     let mut findings = judge(survey);
     findings.retain(|finding| finding.severity > Severity::Advice);
@@ -45,9 +44,9 @@ pub fn text(survey: &Survey, jobs: &[Job]) -> String {
         .flat_map(|(place, shard)| shard_rows(place, shard, survey))
         .collect();
     let mut text = summary_of(survey, &findings) + "\n\n" + &layout(&heading, &rows, &[5, 6, 7]);
-    text.extend(["\nSLOTS  one letter for 64 of them\n", &slot_map::draw(&survey.view.owners())]);
+    text.extend(["\nSLOTS  one letter per 64 slots\n", &slot_map::draw(&survey.view.owners())]);
     if !jobs.is_empty() {
-        text.extend(["\nmoving: ", &summary(jobs), "; see `cluster-cli jobs`\n"]);
+        text.extend(["\nmigrating: ", &summary(jobs), "; see `cluster-cli jobs`\n"]);
     }
     if !findings.is_empty() {
         text.push('\n');
@@ -56,12 +55,12 @@ pub fn text(survey: &Survey, jobs: &[Job]) -> String {
         text.extend([finding.severity.name(), ": ", finding.text.as_str(), "\n"]);
     }
     if !findings.is_empty() {
-        text += "`cluster-cli doctor` explains what to do\n";
+        text += "run `cluster-cli doctor` for explanations and fixes\n";
     }
     text
 }
 
-/// How it is, in a line.
+/// Formats the one-line summary: state, shards, nodes, keys and epoch.
 pub fn summary_of(survey: &Survey, findings: &[Finding]) -> String {
     format!(
         "{}: {}, {}, {}, epoch {}",
@@ -101,7 +100,7 @@ fn shard_rows(place: usize, shard: &Shard, survey: &Survey) -> Vec<Vec<String>> 
     members.iter().filter_map(|member| survey.answer(&member.id)).enumerate().map(row).collect()
 }
 
-/// Many ranges are a matter for the map.
+/// Shows a single range, or else only the count; the slot map has the details.
 fn slots_of(shard: &Shard) -> String {
     if shard.slots.len() <= 1 {
         slot_ranges(&shard.slots)
@@ -133,13 +132,13 @@ B      8192-16383  127.0.0.1:7003  leader    ok              1,500  1.0 MiB
                    127.0.0.1:7004  follower  ok           0  1,500  1.0 MiB
                    127.0.0.1:7005  follower  no answer           -        -
 
-SLOTS  one letter for 64 of them
+SLOTS  one letter per 64 slots
 ";
         let text = text(&survey, &[]);
         let (table, rest) = text.split_at(expected.len());
         assert_eq!(table, expected);
         assert!(rest.contains("\n12288  BBBB"), "{rest}");
-        let finding = "\ndegraded: 127.0.0.1:7005 of shard B does not answer\n";
+        let finding = "\ndegraded: 127.0.0.1:7005 of shard B is unreachable\n";
         assert!(rest.contains(finding), "{rest}");
     }
 }

@@ -1,10 +1,10 @@
-//! Signals that end what would go on for ever.
+//! Shutdown signals for long-running commands.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::{Failure, Outcome};
 
-/// The signals that end a command.
+/// Handlers for `SIGINT`, `SIGTERM` and `SIGHUP`.
 pub struct Stop {
     interrupt: Signal,
     terminate: Signal,
@@ -12,7 +12,7 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Listens for them from now on.
+    /// Installs the handlers.
     pub fn listen() -> Outcome<Self> {
         let listen = |kind| {
             signal(kind)
@@ -25,7 +25,7 @@ impl Stop {
         })
     }
 
-    /// Returns when one comes.
+    /// Waits for any of the signals.
     pub async fn wait(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,6 +1,6 @@
-//! Asks every node of a cluster, at the same time, what it is and what it sees.
+//! Collects the status of all nodes of a cluster concurrently.
 //!
-//! The node named by the user is asked first; its view says whom else to ask.
+//! The seed node is queried first; its view lists the other nodes.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ use crate::{
 
 const CONFIRM_DELAY: Duration = Duration::from_millis(300);
 
-/// Asks the cluster that `seed` belongs to.
+/// Collects the status of the cluster that `seed` belongs to. Fails only if the seed cannot be
+/// queried.
 pub async fn take(seed: &Endpoint, password: Option<&str>) -> Outcome<Survey> {
     let first = report(seed, password).await?;
     let mut reports: BTreeMap<String, Result<Report, String>> = BTreeMap::new();
@@ -36,8 +37,8 @@ pub async fn take(seed: &Endpoint, password: Option<&str>) -> Outcome<Survey> {
     Ok(Survey::of(&id, reports))
 }
 
-/// Like [`take`], but asks a second time if all nodes answer and the cluster is not healthy: a leader
-/// transfer or a topology change in progress looks like a fault for a few milliseconds.
+/// Like [`collect`], but tries a second time if all nodes respond and the cluster is not healthy: a
+/// leader transfer or a topology change in progress looks like a fault for a few milliseconds.
 pub async fn take_confirmed(seed: &Endpoint, password: Option<&str>) -> Outcome<Survey> {
     let survey = take(seed, password).await?;
     if worst(&judge(&survey)).is_none() || survey.reports().count() < survey.answers.len() {
@@ -47,12 +48,12 @@ pub async fn take_confirmed(seed: &Endpoint, password: Option<&str>) -> Outcome<
     take(seed, password).await
 }
 
-/// Asks one node.
+/// Connects to one node and fetches its report.
 pub async fn report(address: &Endpoint, password: Option<&str>) -> Outcome<Report> {
     ask(&mut Connection::open(address, password).await?, address).await
 }
 
-/// Asks the node at the other end of a connection, which is at `address`.
+/// Fetches a report over an existing connection to `address`.
 pub async fn ask(node: &mut Connection, address: &Address) -> Outcome<Report> {
     let (mut replies, mut asked) = (Vec::new(), Instant::now());
     let [facts @ .., health] = COMMANDS;

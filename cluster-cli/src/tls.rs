@@ -1,7 +1,6 @@
-//! Connections to nodes by TLS, with the options that redis-cli has for it.
+//! TLS for client connections, with the same options as `redis-cli`.
 //!
-//! What was said on the command line holds for every connection of this process, so it is kept here once and
-//! not handed from function to function.
+//! The options apply to every connection of the process, so they are stored once in a global.
 
 use std::{
     fmt, fs, io,
@@ -35,10 +34,10 @@ use crate::{
     failure::{Failure, Outcome},
 };
 
-/// Whom the system trusts, where Debian and most others keep it.
+/// The system trust store on Debian and most other distributions.
 const SYSTEM: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// What goes to a node and comes from it.
+/// A plaintext or TLS byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Stream for S {}
 
@@ -50,29 +49,29 @@ struct Encryption {
     only: Option<Side>,
 }
 
-/// Takes over what the command line says, before the first connection.
+/// Applies the command-line options. Must be called once, before the first connection.
 pub fn begin(args: &TlsOptions) -> Outcome {
     if !args.is_on && args.only.is_none() {
         return Ok(());
     }
-    #[expect(deprecated, reason = "what resists quantum computers needs much more C")]
+    #[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let config =
-        config.with_safe_default_protocol_versions().expect("it has ciphers for all of them");
+        config.with_safe_default_protocol_versions().expect("the provider supports the default protocol versions");
     let judge = Arc::new(judge(args, &provider)?);
     let config = config.dangerous().with_custom_certificate_verifier(judge);
     let config = match (&args.cert, &args.key) {
         (Some(cert), Some(key)) => {
             let secret = PrivateKeyDer::from_pem_slice(&read(key)?);
-            let secret = secret.map_err(|_| wrong(key, "there is no private key in it (PEM)"))?;
+            let secret = secret.map_err(|_| wrong(key, "no PEM private key found"))?;
             let config = config.with_client_auth_cert(certificates(cert)?, secret);
             config.map_err(|error| wrong(key, &error.to_string()))?
         }
         _ => config.with_no_client_auth(),
     };
     let name = args.sni.clone().map(|name| {
-        let refused = || Failure::refused(format!("--sni {name}: this is no host name"));
+        let refused = || Failure::refused(format!("--sni {name}: invalid host name"));
         ServerName::try_from(name.clone()).map_err(|_| refused())
     });
     let encryption = Encryption {
@@ -80,21 +79,21 @@ pub fn begin(args: &TlsOptions) -> Outcome {
         name: name.transpose()?,
         only: args.only,
     };
-    assert!(IN_FORCE.set(encryption).is_ok(), "there is one command line");
+    assert!(IN_FORCE.set(encryption).is_ok(), "TLS is initialized once");
     Ok(())
 }
 
-/// Whether nodes are reached by TLS.
+/// Whether connections to Quoris nodes use TLS.
 pub fn is_on() -> bool {
     is_on_for(Side::Cluster)
 }
 
-/// The same for either side.
+/// Whether connections to the given side use TLS.
 pub fn is_on_for(side: Side) -> bool {
     IN_FORCE.get().is_some_and(|encryption| encryption.only.is_none_or(|only| only == side))
 }
 
-/// Agrees on keys with the server at `host`, unless its side is reached without TLS.
+/// Performs the TLS handshake with `host`, or returns the plain stream if TLS is off for `side`.
 pub async fn secure(stream: TcpStream, host: &str, side: Side) -> io::Result<Box<dyn Stream>> {
     let Some(encryption) = IN_FORCE.get().filter(|_| is_on_for(side)) else {
         return Ok(Box::new(stream));
@@ -104,18 +103,18 @@ pub async fn secure(stream: TcpStream, host: &str, side: Side) -> io::Result<Box
     Ok(Box::new(encryption.connector.connect(name, stream).await?))
 }
 
-/// Who judges the nodes' certificates.
+/// Verifies server certificates, optionally without checking the host name.
 #[derive(Debug)]
 struct Judge {
-    /// Nothing if the nodes need not be trusted.
+    /// `None` with `--insecure`.
     trusted: Option<Arc<WebPkiServerVerifier>>,
-    /// The name in the certificate counts.
+    /// Whether the certificate must match the server name.
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 fn judge(args: &TlsOptions, provider: &Arc<CryptoProvider>) -> Outcome<Judge> {
-    // Those whom the system trusts vouch for everybody.
+    // Public CAs issue certificates to anyone, so the name must be checked with the system store.
     let checks_name = args.sni.is_some() || args.cacert.is_none() && args.cacertdir.is_none();
     let algorithms = provider.signature_verification_algorithms;
     if args.insecure {
@@ -151,7 +150,8 @@ impl ServerCertVerifier for Judge {
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
         match trusted.verify_server_cert(node, others, name, ocsp, now) {
-            // Nodes are mostly known by their numbers. Everything else has been checked by then.
+            // Nodes are usually addressed by IP. The name is checked last, so the chain is valid
+            // here.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if !self.checks_name => Ok(ServerCertVerified::assertion()),
@@ -186,7 +186,7 @@ fn certificates(path: &Path) -> Outcome<Vec<CertificateDer<'static>>> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     let found = found.map_err(|error| wrong(path, &error.to_string()))?;
     if found.is_empty() {
-        return Err(wrong(path, "there is no certificate in it (PEM)"));
+        return Err(wrong(path, "no PEM certificate found"));
     }
     Ok(found)
 }

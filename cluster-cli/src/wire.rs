@@ -1,9 +1,7 @@
-//! A small RESP client: one connection, one command at a time, every wait with
-//! a deadline.
+//! A small RESP client: one connection, one command at a time, with a timeout on every operation.
 //!
-//! It speaks RESP2 and never says `HELLO`, so that it can talk to a node whose
-//! later commands are refused for want of a password and report just that.
-//! Errors keep the node's own words.
+//! It uses RESP2 and never sends `HELLO`, so that a missing password surfaces as a plain `NOAUTH`
+//! error. Error messages include the node's own text.
 //!
 //! A [`Connection`] can only be opened to an [`Endpoint`], and is returned only after the server has
 //! reported the cluster, shard and node ID that the endpoint expects.
@@ -29,16 +27,16 @@ use crate::{
     view::View,
 };
 
-/// How long a node may take to accept a connection or to answer.
+/// The default timeout for connecting and for a reply.
 pub const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Errors that go away by themselves, by their codes.
+/// Error codes after which a retry may succeed.
 const TRANSIENT: [&str; 4] = ["TRYAGAIN", "LOADING", "CLUSTERDOWN", "MASTERDOWN"];
 
-/// No reply that the tool asks for comes near this.
+/// A safety limit, far above any reply that `cluster-cli` expects.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Room for replies to begin with.
+/// The initial size of the receive buffer for pipelines.
 const READ_BYTES: usize = 64 << 10;
 
 /// An authenticated connection to a server whose identity has been verified.
@@ -52,7 +50,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects as the tool's own user. See [`Connection::open_as`].
+    /// Connects with the credentials for Quoris nodes. See [`Connection::open_as`].
     pub async fn open(endpoint: &Endpoint, password: Option<&str>) -> Outcome<Self> {
         Self::open_as(endpoint, &Login::own(password)).await
     }
@@ -88,7 +86,7 @@ impl Connection {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
                 return Err(Failure::unreachable(format!(
-                    "cannot connect to {address}: {error}; is it running there?"
+                    "cannot connect to {address}: {error}; is the node running?"
                 )));
             }
             Err(_) => return Err(silent(address, PATIENCE)),
@@ -127,13 +125,13 @@ impl Connection {
         Ok(View::read(reply, &self.identity.cluster, &self.address, self.by_tls)?)
     }
 
-    /// The same connection, over which a node may take its time.
+    /// Sets the reply timeout.
     pub fn with_patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
     }
 
-    /// What is behind it, for whoever speaks otherwise than in questions and answers.
+    /// Returns the underlying stream, for protocols that are not request-reply.
     pub fn into_stream(self) -> Box<dyn Stream> {
         self.stream
     }
@@ -146,7 +144,8 @@ impl Connection {
         }
     }
 
-    /// The same for a command over which a node may take its time.
+    /// Like [`Connection::call`], with a custom timeout. Resets the timeout to the default
+    /// afterwards.
     pub async fn call_patiently(&mut self, command: &[&str], patience: Duration) -> Outcome<Reply> {
         self.patience = patience;
         let outcome = self.call(command).await;
@@ -154,7 +153,7 @@ impl Connection {
         outcome
     }
 
-    /// Sends requests that are encoded already, and returns their replies, errors among them.
+    /// Sends `count` encoded commands and returns their replies, including error replies.
     pub async fn pipeline(
         &mut self,
         requests: &[u8],
@@ -162,7 +161,7 @@ impl Connection {
         patience: Duration,
     ) -> Outcome<Vec<Reply>> {
         let (mut reader, mut writer) = split(&mut self.stream);
-        // A node stops reading when nobody takes its replies, so both go on at once.
+        // Read while writing, because a node stops reading when its replies are not consumed.
         let exchange = async {
             tokio::try_join!(writer.write_all(requests), read_replies(&mut reader, count))
         };
@@ -173,7 +172,7 @@ impl Connection {
         }
     }
 
-    /// The same, with an error of the node among the replies.
+    /// Sends one command and returns its reply, even if that is an error reply.
     pub async fn ask(&mut self, command: &[&str]) -> Outcome<Reply> {
         let mut request = Vec::new();
         encode_command(&mut request, command.iter().map(|word| word.as_bytes()));
@@ -194,40 +193,41 @@ pub fn is_transient(error: &str) -> bool {
     TRANSIENT.iter().any(|code| error.starts_with(code))
 }
 
-/// Whether the node has never heard of the command.
+/// Whether the error says that the command or subcommand is unknown.
 pub fn is_unknown(error: &str) -> bool {
     let error = error.to_ascii_lowercase();
     error.starts_with("err unknown command") || error.starts_with("err unknown subcommand")
 }
 
-/// What a node's error means to whoever typed the command of ours.
+/// Converts an error reply into a [`Failure`] with an exit code and a hint for the user.
 pub fn refusal(address: &Address, command: &[&str], text: &str) -> Failure {
     let command = spoken(command);
     if text.starts_with("NOPERM") {
         Failure::refused(format!(
-            "{address} does not let this user do {command} ({text}); name another one with --user or \
-             QUORIS_USER"
+            "{address} denied this user permission to run {command} ({text}); choose another \
+             user with --user or QUORIS_USER"
         ))
     } else if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") {
-        let way_out = "give the right one with --password-file or QUORIS_PASSWORD";
-        Failure::unreachable(format!("{address} wants a password ({text}); {way_out}"))
+        let way_out = "pass the correct password with --password-file or QUORIS_PASSWORD";
+        Failure::unreachable(format!("authentication failed on {address} ({text}); {way_out}"))
     } else if text.starts_with("DENIED") {
         Failure::unreachable(format!(
-            "{address} is in protected mode and answers its own machine only; set requirepass on \
-             it, or protected-mode no in a network that you trust"
+            "{address} is in protected mode and accepts only local connections; set \
+             requirepass on it, or protected-mode no in a trusted network"
         ))
     } else if is_transient(text) {
-        Failure::unfinished(format!("{address} cannot answer {command} yet: {text}"))
+        Failure::unfinished(format!("{address} cannot serve {command} yet: {text}"))
     } else if is_unknown(text) {
         Failure::refused(format!(
-            "{address} does not know {command}: its release is older than this tool; upgrade it"
+            "{address} does not support {command}: its release is older than cluster-cli; \
+             upgrade it"
         ))
     } else {
         Failure::refused(format!("{address} refused {command}: {text}"))
     }
 }
 
-/// A command as an error may show it: a subcommand, but never a password or a plan.
+/// Names a command for an error message. Omits the arguments, which may hold a password or a plan.
 fn spoken(command: &[&str]) -> String {
     match command {
         ["CLUSTER" | "CONFIG", subcommand, ..] => format!("{} {subcommand}", command[0]),
@@ -236,13 +236,13 @@ fn spoken(command: &[&str]) -> String {
 }
 
 fn broken(address: &Address, error: &io::Error) -> Failure {
-    Failure::unreachable(format!("{address} broke the connection off: {error}; see its log"))
+    Failure::unreachable(format!("lost the connection to {address}: {error}; see the node's log"))
 }
 
 fn silent(address: &Address, patience: Duration) -> Failure {
     let seconds = patience.as_secs();
     Failure::unreachable(format!(
-        "{address} did not answer within {seconds} s; check the address and the node's log"
+        "{address} did not respond within {seconds} s; check the address and the node's log"
     ))
 }
 
@@ -260,7 +260,7 @@ async fn read_reply(stream: &mut dyn Stream) -> io::Result<Reply> {
             return Ok(reply);
         }
         if received.len() > REPLY_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "an endless reply"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is too large"));
         }
     }
 }
@@ -296,7 +296,7 @@ mod tests {
 
     use super::*;
 
-    /// What the client makes of a node that answers with these bytes.
+    /// Sends `PING` to a fake node that replies with `bytes`.
     async fn hear(bytes: &'static [u8]) -> Outcome<Reply> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("it is bound").port();

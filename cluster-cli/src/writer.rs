@@ -1,6 +1,6 @@
-//! Keys on their way into a cluster: every request goes to whoever leads the slot of its key now.
+//! Writes keys to a cluster, routing each request to the current leader for its slot.
 //!
-//! A request that a change of leader has cost is sent again. So it must do no harm to be made twice.
+//! Requests that fail because of a leader change are resent, so they must be idempotent.
 //!
 //! A `RESTORE` with a large payload would exceed `proto-max-bulk-len` or `client-query-buffer-limit`. For
 //! a Quoris target, its payload is uploaded in chunks to a temporary hash in the same slot, and
@@ -27,14 +27,14 @@ use crate::{
     wire::Connection,
 };
 
-/// How long a node may take for what it is sent at once: a value may be big.
+/// The timeout for one pipelined batch, which may contain large values.
 pub const PATIENCE: Duration = Duration::from_mins(2);
 
 /// How long a shard may be without a leader.
 const LEADERLESS_MAX: Duration = Duration::from_mins(1);
 
 /// Errors after which another try may succeed, by their prefixes.
-const TRANSIENT: [&str; 11] = [
+const TRANSIENT: [&str; 12] = [
     "MOVED",
     "ASK",
     "TRYAGAIN",
@@ -46,7 +46,7 @@ const TRANSIENT: [&str; 11] = [
     "ERR outcome unknown",
     // Until a new leader has heard which release the other nodes run.
     "ERR This form of the command is available once",
-    "ERR it is not known whether",
+    "ERR it is not known whether", "ERR the outcome of the change of functions is unknown",
 ];
 
 /// Larger payloads are sent in chunks of this size. The request limits of a node are at least 1 MiB.
@@ -59,19 +59,19 @@ const CHUNKS_TTL_MS: &[u8] = b"3600000";
 const MISSING_CHUNKS: &str = "ERR chunks of the payload are missing";
 const UPLOAD_ATTEMPTS: u32 = 3;
 
-/// A request about one key.
+/// An encoded command with its database and slot.
 pub struct Request {
     db: u16,
     slot: u16,
     bytes: Vec<u8>,
-    /// The words of a `RESTORE` with a large payload; `bytes` is empty then.
+    /// The arguments of a `RESTORE` with a large payload; `bytes` is empty then.
     large_restore: Vec<Vec<u8>>,
     /// An error that is returned as the reply instead of failing the delivery.
     tolerated: Option<&'static str>,
 }
 
 impl Request {
-    /// A command whose key is this one.
+    /// Creates a request that is routed by `key`.
     pub fn about(key: &[u8], db: u16, words: &[&[u8]]) -> Request {
         let slot = key_slot(key).get();
         match words {
@@ -83,7 +83,7 @@ impl Request {
         }
     }
 
-    /// A command that any leader takes.
+    /// Creates a request without a key, which any leader accepts.
     pub fn of_any(db: u16, words: &[&[u8]]) -> Request {
         let mut bytes = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
         encode_command(&mut bytes, words.iter().copied());
@@ -99,13 +99,13 @@ impl Request {
         format!("{:.200} (database {})", words.join(" "), self.db)
     }
 
-    /// The same request, for a key that may have expired.
+    /// Tolerates `ERR no such key`, for a key that may have expired.
     pub fn unless_expired(self) -> Request {
         Request { tolerated: Some("ERR no such key"), ..self }
     }
 }
 
-/// The cluster that is written to.
+/// A pipelining, retrying writer to a cluster.
 pub struct Writer {
     seed: Endpoint,
     login: Login,
@@ -123,16 +123,16 @@ struct Link {
     databases: BTreeSet<u16>,
 }
 
-/// A request and its place among those that were asked for.
+/// A request or reply with its index in the batch.
 type Placed<T> = (usize, T);
 
 impl Writer {
-    /// A writer to the cluster that `seed` belongs to and that looks so.
+    /// Creates a writer for the cluster of `seed`, with `view` as the initial topology.
     pub fn new(seed: &Endpoint, login: Login, view: View) -> Writer {
         Writer { seed: seed.clone(), login, view, links: BTreeMap::new(), lookups: 0 }
     }
 
-    /// A connection of its own to some node of the cluster.
+    /// Opens a separate connection to any reachable node.
     pub async fn connect(&self) -> Outcome<Connection> {
         let mut outcome = self.connect_to(&self.seed).await;
         for member in self.view.members() {
@@ -143,7 +143,7 @@ impl Writer {
         outcome
     }
 
-    /// A connection of its own to one node.
+    /// Opens a separate connection to one node.
     pub async fn connect_to(&self, node: &Endpoint) -> Outcome<Connection> {
         Connection::open_as(node, &self.login).await
     }
@@ -153,14 +153,15 @@ impl Writer {
         matches!(self.login.side, Side::Cluster)
     }
 
-    /// Surveys the target, which is a Quoris cluster, through any node that answers.
+    /// Collects the status of the target, which must be a Quoris cluster, through any reachable
+    /// node.
     pub async fn survey(&mut self) -> Outcome<Survey> {
         self.look_again().await;
         survey::take(&self.connect().await?.endpoint(), self.login.password()).await
     }
 
-    /// Has the leaders carry requests out, again and again if they change. Returns the replies, in the
-    /// order of the requests. A request that is refused for good is a failure.
+    /// Sends the requests to their leaders, retrying transient errors, and returns the replies in
+    /// request order. Any other error reply fails the call.
     pub async fn deliver(&mut self, requests: Vec<Request>) -> Outcome<Vec<Reply>> {
         let (mut replies, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
         for mut request in requests {
@@ -185,7 +186,7 @@ impl Writer {
         Ok(replies)
     }
 
-    /// `words` are those of `RESTORE key ttl payload [option ...]`.
+    /// `args` is the command `RESTORE key ttl payload [option ...]`.
     async fn restore_in_chunks(&mut self, db: u16, words: &[&[u8]]) -> Outcome<Reply> {
         let (key, ttl, payload, options) = (words[1], words[2], words[3], &words[4..]);
         let chunks_key = chunks_key(key);
@@ -259,11 +260,11 @@ impl Writer {
         let owns = |ranges: &[(u16, u16)]| ranges.iter().any(|(a, b)| (*a..=*b).contains(&slot));
         let shard = self.view.shards.iter().find(|shard| owns(&shard.slots));
         let leader: Option<&Member> = shard.and_then(Shard::leader);
-        // Whoever is asked instead says that it does not lead, and then it is looked again.
+        // Without a known leader, the seed returns a transient error, which triggers a refresh.
         leader.map_or(self.seed.clone(), Member::endpoint)
     }
 
-    /// Asks who leads, whoever answers first.
+    /// Refreshes the topology from the first node that knows a leader for every shard with slots.
     async fn look_again(&mut self) {
         let mut known: Vec<Endpoint> = self.view.members().map(Member::endpoint).collect();
         known.push(self.seed.clone());
@@ -294,7 +295,7 @@ fn is_transient(error: &str) -> bool {
     TRANSIENT.iter().any(|prefix| error.starts_with(prefix))
 }
 
-/// What came of sending a share.
+/// The result of sending one leader's part of a batch.
 struct Sent {
     address: Endpoint,
     link: Option<Link>,
@@ -345,7 +346,7 @@ async fn send(
         link.db = request.db;
     }
     let mut bytes = Vec::new();
-    // Whether a reply is to a change of the database.
+    // For each reply, whether it belongs to an inserted `SELECT`.
     let mut is_turn = Vec::new();
     for (_, request) in &share {
         if link.db != request.db {

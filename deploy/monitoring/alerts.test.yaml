@@ -25,21 +25,21 @@ tests:
       - series: up{job="other", instance="c:80"}
         values: 0x40
     alert_rule_test:
-      - { eval_time: 2m, alertname: QuorisProcessSilent }
+      - { eval_time: 2m, alertname: QuorisProcessDown }
       - eval_time: 5m
-        alertname: QuorisProcessSilent
+        alertname: QuorisProcessDown
         exp_alerts:
           - exp_labels: { severity: critical, job: quoris, instance: "b:9121" }
             exp_annotations:
-              summary: b:9121 does not answer at its admin-port
-              description: The process or its machine is gone, or Prometheus cannot reach it. The shards go on as long as most of their nodes run.
+              summary: b:9121 is not responding on its admin-port
+              description: The process or its machine is down, or Prometheus cannot reach it. Shards stay available as long as they have a quorum.
       - eval_time: 5m
-        alertname: QuorisNodeSilent
+        alertname: QuorisNodeDown
         exp_alerts:
           - exp_labels: { severity: critical, job: quoris, follower: "b:6379" }
             exp_annotations:
-              summary: Node b:6379 does not answer the leader of its shard
-              description: "Start it again, or put an empty node in its place: cluster-cli doctor names the command. Until then its shard has less redundancy than meant."
+              summary: Node b:6379 is not responding to the leader of its shard
+              description: "Restart the node or replace it; cluster-cli doctor prints the command. Until then its shard has reduced redundancy."
       - { eval_time: 5m, alertname: QuorisShardWithoutLeader }
 
   - name: a shard loses its leader for longer than an election takes
@@ -61,7 +61,7 @@ tests:
           - exp_labels: { severity: critical, job: quoris, shard: 5e }
             exp_annotations:
               summary: Shard 5e has no leader
-              description: Fewer than half of its nodes can reach each other, so it serves nothing. Start the others, or mend the network between them.
+              description: The shard has lost its quorum and is unavailable. Start the stopped nodes, or fix the network partition.
 
   - name: followers may lag by as much as their leader writes in half a minute
     interval: 15s
@@ -78,12 +78,12 @@ tests:
         values: 1x60
     alert_rule_test:
       - eval_time: 10m
-        alertname: QuorisFollowerLags
+        alertname: QuorisReplicationLag
         exp_alerts:
           - exp_labels: { severity: warning, job: quoris, instance: "a:9121", port: "6379", follower: "c:6379" }
             exp_annotations:
               summary: Follower c:6379 is 50k entries behind
-              description: It lacks what its leader has written in the last half minute and more, so it could not take over at once. Its disk, its processor or the network is too slow, or it is being filled.
+              description: The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.
 
   - name: memory counts where nothing may be evicted, and only on our nodes
     interval: 1m
@@ -113,7 +113,7 @@ tests:
           - exp_labels: { severity: warning, job: quoris, instance: "a:9121", port: "6379" }
             exp_annotations:
               summary: a:9121, port 6379, uses 95% of its maxmemory
-              description: At the limit, writes are refused with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that removes keys.
+              description: At the limit, writes are rejected with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that evicts keys.
 
   - name: what is stored on is full, broken, or wrong
     interval: 1m
@@ -138,13 +138,13 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 8h
         exp_samples:
-          - { labels: '{alertname="QuorisCertificateExpires"}', value: 1 }
-          - { labels: '{alertname="QuorisDiskFills"}', value: 1 }
+          - { labels: '{alertname="QuorisCertificateExpiring"}', value: 1 }
+          - { labels: '{alertname="QuorisDiskFillingUp"}', value: 1 }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 9h30m
         exp_samples:
-          - { labels: '{alertname="QuorisCertificateExpires"}', value: 1 }
+          - { labels: '{alertname="QuorisCertificateExpiring"}', value: 1 }
           - { labels: '{alertname="QuorisDiskAlmostFull"}', value: 1 }
-          - { labels: '{alertname="QuorisDiskFills"}', value: 1 }
-          - { labels: '{alertname="QuorisLogNotWritten"}', value: 1 }
-          - { labels: '{alertname="QuorisReplicasDiffer"}', value: 1 }
+          - { labels: '{alertname="QuorisDiskFillingUp"}', value: 1 }
+          - { labels: '{alertname="QuorisLogWriteFailure"}', value: 1 }
+          - { labels: '{alertname="QuorisReplicaDivergence"}', value: 1 }

@@ -1,10 +1,11 @@
-//! Puts what `make dashboard` has built into the binary, and a page that says so where it has not.
+//! Embeds the output of `make dashboard` in the binary, or a placeholder page if it has not been
+//! built.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// What can be in there, by extension.
+/// Content types of the embedded files, by extension.
 const TYPES: [(&str, &str); 5] = [
     ("html", "text/html; charset=utf-8"),
     ("js", "text/javascript; charset=utf-8"),
@@ -15,8 +16,8 @@ const TYPES: [(&str, &str); 5] = [
 
 const MISSING: &str = "<!doctype html><html lang=en><meta charset=utf-8><title>Quoris</title>\
     <h1>This node was built without its dashboard</h1>\
-    <p>It takes Node.js and npm: run <code>make dashboard</code>, then build the node again. \
-    <a href=/metrics>Metrics</a> and <a href=/readyz>health</a> are here all the same.";
+    <p>Building it requires Node.js and npm: run <code>make dashboard</code>, then rebuild the node. \
+    <a href=/metrics>Metrics</a> and <a href=/readyz>health</a> are still available.";
 
 fn main() {
     let built = Path::new(&env::var("CARGO_MANIFEST_DIR").expect("cargo sets it"))
@@ -34,7 +35,7 @@ fn main() {
     let mut source = String::from("const FILES: &[File] = &[\n");
     for (path, kind) in &files {
         let name = path.file_name().expect("a file has a name").to_string_lossy();
-        let path = path.to_str().expect("the source of a program has a readable path");
+        let path = path.to_str().expect("the source path is valid UTF-8");
         let _ =
             writeln!(source, "    ({:?}, {kind:?}, include_bytes!({path:?})),", format!("/{name}"));
     }
@@ -44,5 +45,5 @@ fn main() {
     }
     source.push_str("];\n");
     let out = PathBuf::from(env::var("OUT_DIR").expect("cargo sets it"));
-    fs::write(out.join("files.rs"), source).expect("cargo lets it be written");
+    fs::write(out.join("files.rs"), source).expect("OUT_DIR is writable");
 }

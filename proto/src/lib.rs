@@ -1,9 +1,8 @@
-//! The messages and services that nodes exchange over the bus, generated from
-//! `proto/*.proto`. Nothing here has behaviour: the meaning of each call is in
-//! the `.proto` files, its implementation in the crates that serve it.
+//! The messages and services of the cluster bus, generated from `proto/*.proto`. The `.proto` files
+//! document each call, and other crates implement them.
 //!
-//! Field numbers are on the wire between nodes of different releases: they are
-//! never reused and never change their type.
+//! Nodes of different releases exchange these messages, so field numbers are never reused and never
+//! change their type.
 
 /// Replication: append, vote, snapshot, leader transfer.
 pub mod raft {
@@ -11,19 +10,19 @@ pub mod raft {
     tonic::include_proto!("quoris.raft.v1");
 }
 
-/// Calls beside replication: forwarded proposals, leader announcements, ping.
+/// Forwarded proposals, leader announcements, pings and leadership transfer requests.
 pub mod admin {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
     tonic::include_proto!("quoris.admin.v1");
 }
 
-/// What clients publish, and who wants it.
+/// Pub/Sub messages and subscriptions.
 pub mod messages {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
     tonic::include_proto!("quoris.messages.v1");
 }
 
-/// Slots on their way from one shard to another.
+/// Slot migration between shards.
 pub mod migration {
     #![allow(missing_docs, clippy::all, clippy::pedantic, reason = "generated code")]
     tonic::include_proto!("quoris.migration.v1");

@@ -1,5 +1,5 @@
-//! A client as an application has it: follows redirects, gives up after a while, and knows the
-//! difference between "it did not happen" and "nobody knows".
+//! The simulated application client. It follows redirects, retries rejected requests, times out,
+//! and distinguishes "not executed" from "outcome unknown".
 
 use std::io;
 use std::time::Duration;
@@ -11,62 +11,62 @@ use turmoil::net::TcpStream;
 
 use crate::world::Seeds;
 
-/// How long a client waits for one reply, in simulated time.
+/// The timeout for connecting and for one reply, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long it pauses before it asks again after a refusal.
+/// The delay before retrying a rejected request.
 const PAUSE: Duration = Duration::from_millis(30);
-/// How often it asks before it gives up on an operation that is refused each time.
+/// The number of attempts before a request is reported as refused.
 const ATTEMPTS: u32 = 60;
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     /// The server's reply.
     Reply(Reply),
-    /// It certainly did not happen.
+    /// The request was definitely not executed.
     Refused,
-    /// It may have happened, or may still happen.
+    /// The request may have been executed, or may still be.
     Unknown,
 }
 
-/// A client of one cluster.
+/// A cluster client with at most one open connection.
 pub struct Client {
-    /// The nodes that it may turn to.
+    /// The nodes that the client may connect to.
     nodes: Seeds,
-    /// The node it believes in.
+    /// The address of the node that receives the next request.
     at: String,
     stream: Option<TcpStream>,
-    /// Whether it knows that an outcome may be unknown. Only a test says no.
+    /// If false, the client unsafely retries requests whose outcome is unknown. Used only to test
+    /// the checkers.
     is_careful: bool,
 }
 
 impl Client {
-    /// A client that knows some nodes and begins with the `first`.
+    /// Creates a client that first contacts node `first`, modulo the number of nodes.
     pub fn new(nodes: Seeds, first: usize, is_careful: bool) -> Self {
         let all = nodes.all();
         let at = all[first % all.len()].clone();
         Client { nodes, at, stream: None, is_careful }
     }
 
-    /// Sends one request to whichever node takes it.
+    /// Sends one command, following redirects and retrying rejections.
     pub async fn request(&mut self, words: &[&str]) -> Answer {
         self.insist(&[words.to_vec()], PATIENCE).await
     }
 
-    /// The same for a request that the server may answer late. After `patience` the client closes
-    /// the connection and goes.
+    /// Like [`Client::request`] with a custom timeout, for blocking commands. The client closes the
+    /// connection when the timeout expires.
     pub async fn wait(&mut self, words: &[&str], patience: Duration) -> Answer {
         self.insist(&[words.to_vec()], patience).await
     }
 
-    /// Sends `MULTI`, some commands and `EXEC` to whichever node takes them. The answer is that of
-    /// `EXEC`.
+    /// Sends `commands` in a `MULTI`/`EXEC` transaction and returns the outcome of `EXEC`.
     pub async fn transaction(&mut self, commands: &[&[&str]]) -> Answer {
         self.insist(&transaction(commands), PATIENCE).await
     }
 
-    /// Watches some keys and reads their values, on a connection that [`Client::exec`] goes on
-    /// with. `None` if that has to be tried again.
+    /// Watches `keys` and returns their values, keeping the connection for [`Client::exec`].
+    /// Returns `None` if the caller must retry.
     pub async fn watch(&mut self, keys: &[&str]) -> Option<Vec<Reply>> {
         let mut requests = vec![[&["WATCH"][..], keys].concat()];
         requests.extend(keys.iter().map(|key| vec!["GET", *key]));
@@ -82,11 +82,11 @@ impl Client {
         }
     }
 
-    /// Sends `MULTI`, some commands and `EXEC` on the connection on which [`Client::watch`] was the
-    /// last to be called. The answer is that of `EXEC`: null if a watched key has changed.
+    /// Runs a transaction on the connection of the preceding [`Client::watch`]. Returns the outcome
+    /// of `EXEC`, which is a null reply if a watched key changed.
     pub async fn exec(&mut self, commands: &[&[&str]]) -> Answer {
         if self.stream.is_none() || !self.nodes.has(&self.at) {
-            // On another connection nothing would be watched.
+            // A new connection would not be watching the keys.
             return Answer::Refused;
         }
         match self.attempt(&transaction(commands), PATIENCE).await {
@@ -110,10 +110,10 @@ impl Client {
         Answer::Refused
     }
 
-    /// Sends some requests at once, to the node that this client believes in.
+    /// Sends `requests` as one pipeline to the current node.
     async fn attempt(&mut self, requests: &[Vec<&str>], patience: Duration) -> Attempt {
         if !self.nodes.has(&self.at) {
-            // It has left the cluster, and may be part of another one.
+            // The node left the cluster and may belong to another one by now.
             self.go_to(self.next_node());
         }
         if self.stream.is_none() {
@@ -125,12 +125,13 @@ impl Client {
         }
         let stream = self.stream.as_mut().expect("connected above");
         if let Ok(Ok(replies)) = timeout(patience, exchange(stream, requests)).await {
-            // EXEC after a refused command only says that there was one.
+            // Classify by the first error: EXECABORT only reports that an earlier command was
+            // rejected.
             let mut errors = replies.iter().filter_map(Reply::as_error);
             let error = errors.find(|text| !is_an_answer(text)).map(judge);
             return error.unwrap_or(Attempt::Done(replies));
         }
-        // The connection may deliver late what was sent: it is never used again.
+        // The request may still be delivered late, so the connection must not be reused.
         self.go_to(self.next_node());
         Attempt::Unknown
     }
@@ -162,13 +163,13 @@ impl Answer {
 }
 
 enum Attempt {
-    /// The replies.
+    /// One reply per request.
     Done(Vec<Reply>),
-    /// It may have happened, or may still happen.
+    /// The requests may have been executed, or may still be.
     Unknown,
-    /// It did not happen; another node may take it.
+    /// Not executed; retry at this address.
     Elsewhere(String),
-    /// It did not happen.
+    /// Not executed; retry after a delay.
     Later,
 }
 
@@ -179,33 +180,33 @@ fn transaction<'a>(commands: &[&[&'a str]]) -> Vec<Vec<&'a str>> {
     requests
 }
 
-/// Whether an error is an answer like others: a group of consumers is there already, or a shard does not
-/// know a script by its name.
+/// Returns whether the workload handles this error itself: an existing consumer group or an unknown
+/// script.
 fn is_an_answer(error: &str) -> bool {
     ["BUSYGROUP", "NOSCRIPT"].iter().any(|word| error.starts_with(word))
 }
 
-/// What an error reply says about whether the request happened.
+/// Determines from an error reply whether the request may have been executed.
 fn judge(text: &str) -> Attempt {
     let mut words = text.split(' ');
     match words.next() {
         Some("MOVED") => {
             words.nth(1).map_or(Attempt::Later, |to| Attempt::Elsewhere(to.to_owned()))
         }
-        // A follower says READONLY to what has no key to be moved by.
+        // A follower replies READONLY to a write that has no key to redirect by.
         Some(
             "CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "MASTERDOWN" | "UNBLOCKED" | "EXECABORT"
             | "READONLY",
         ) => Attempt::Later,
         _ if text.starts_with("ERR outcome unknown") => Attempt::Unknown,
-        _ => panic!("no workload asks for what is answered with: {text}"),
+        _ => panic!("unexpected error reply: {text}"),
     }
 }
 
-/// Asks one node for something, on a connection of its own.
+/// Sends one command to one node on a new connection.
 ///
 /// # Errors
-/// If it does not answer in time.
+/// Returns an error if the connection fails or no reply arrives within the time limit.
 pub async fn ask(address: &str, words: &[&str], patience: Duration) -> io::Result<Reply> {
     let asked = async {
         let mut stream = TcpStream::connect(address).await?;

@@ -1,4 +1,4 @@
-//! A byte of an old file that is not what it was.
+//! Single-bit corruption of a closed log segment or snapshot.
 
 use std::path::{Path, PathBuf};
 
@@ -6,10 +6,11 @@ use quoris_storage::{Disk, MemoryDisk, OpenMode};
 
 use crate::random::Random;
 
-/// Where finished files are, and how many of the newest are not.
+/// The candidate directories, each with the number of newest files to skip because they are still
+/// being written.
 const PLACES: [(&str, usize); 2] = [("/data/aof", 1), ("/data/snapshots", 0)];
 
-/// One byte with some of its bits flipped.
+/// A flipped bit in a file.
 #[derive(Clone, Debug)]
 pub struct Damage {
     path: PathBuf,
@@ -18,7 +19,8 @@ pub struct Damage {
 }
 
 impl Damage {
-    /// Changes a byte in a file that was finished long ago, if there is one.
+    /// Flips a random bit in a closed file. Returns `None` if the chosen directory has no such
+    /// file.
     pub fn inflict(disk: &MemoryDisk, random: &mut Random) -> Option<Damage> {
         let (dir, unfinished) = *random.choose(&PLACES);
         let mut files = disk.list(Path::new(dir)).ok()?;
@@ -31,7 +33,7 @@ impl Damage {
         damage.flip(disk).then_some(damage)
     }
 
-    /// Gives the disk back what it had. False if the file is gone.
+    /// Restores the original byte. Returns false if the file no longer exists.
     pub fn undo(self, disk: &MemoryDisk) -> bool {
         self.flip(disk)
     }

@@ -1,4 +1,5 @@
-//! Forms the cluster of a run, as `cluster-cli create` does: every node is sent the same plan.
+//! Bootstraps the simulated cluster like `cluster-cli create`, by sending the same plan to every
+//! node.
 
 use std::time::Duration;
 
@@ -9,18 +10,16 @@ use crate::client::ask;
 use crate::random::Random;
 use crate::world::{BUS_PORT, PORT};
 
-/// Between two looks at whether the cluster is ready.
 const POLL: Duration = Duration::from_millis(50);
 
-/// How long a node may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Forms a cluster of all nodes at these addresses, and returns when each says that it is fine.
+/// Bootstraps a cluster from the nodes at `hosts` and waits until each reports `cluster_state:ok`.
 pub async fn form(hosts: &[String], replicas_per_shard: usize, mut random: Random) {
     let mut nodes = Vec::new();
     for host in hosts {
         let id = text(host, &["CLUSTER", "MYID"]).await;
-        let id: NodeId = id.parse().expect("a node tells its id");
+        let id: NodeId = id.parse().expect("CLUSTER MYID returns a node ID");
         let ip = host.trim_end_matches(&format!(":{PORT}")).to_owned();
         let address = Address { host: ip, port: PORT, bus_port: BUS_PORT, ..Address::default() };
         nodes.push((id, address));
@@ -42,7 +41,7 @@ pub async fn form(hosts: &[String], replicas_per_shard: usize, mut random: Rando
     let plan = plan.to_json();
     for host in hosts {
         let told = text(host, &["CLUSTER", "FORM", &plan]).await;
-        assert_eq!(told, "OK", "a node refuses the plan");
+        assert_eq!(told, "OK", "a node rejected the bootstrap plan");
     }
     for host in hosts {
         while !text(host, &["CLUSTER", "INFO"]).await.contains("cluster_state:ok") {
@@ -51,7 +50,7 @@ pub async fn form(hosts: &[String], replicas_per_shard: usize, mut random: Rando
     }
 }
 
-/// Asks one node until it answers.
+/// Retries a command until the node replies, and returns the reply or error as text.
 async fn text(node: &str, words: &[&str]) -> String {
     loop {
         match ask(node, words, PATIENCE).await {

@@ -1,9 +1,10 @@
-//! What the clients of a run asked for and were told, in order.
+//! The operation history of a run: every client invocation and its completion, in real-time order.
+//! The invariant checkers consume it.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// What a client asked for.
+/// An operation that a client invoked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Ask {
     /// Read a register.
@@ -12,75 +13,72 @@ pub enum Ask {
     Write(u64),
     /// Write a value with a time to live into a register.
     WriteExpiring(u64),
-    /// Give the value of a register a new time to live.
+    /// Set a new time to live on a register's value.
     Expire,
-    /// Append a value to a list, or to all lists of a group at once.
+    /// Append a value to a list, or atomically to a pair of lists.
     Append(u64),
-    /// Read all of the list, or of all lists of a group at once.
+    /// Read a whole list, or atomically a pair of lists.
     ReadLists,
     /// Move money from one account to another.
     Transfer {
-        /// The account that pays.
+        /// The debited account.
         from: usize,
-        /// The account that is paid.
+        /// The credited account.
         to: usize,
-        /// How much.
         amount: i64,
     },
-    /// Read the balances of all accounts at once.
+    /// Read all balances atomically.
     ReadAccounts,
-    /// Take a lock.
+    /// Acquire a lock.
     Acquire {
-        /// Written into the lock.
+        /// The unique value that identifies the holder.
         token: u64,
-        /// When the lock is free again, whoever has it, in milliseconds since the run began.
+        /// The earliest time at which the lock expires, in milliseconds since the start of the run.
         until_ms: u64,
     },
-    /// Give a lock back.
+    /// Release a lock.
     Release {
-        /// What was written into the lock.
+        /// The token that the lock was acquired with.
         token: u64,
-        /// From when on its holder does not count on it, in milliseconds since the run began.
+        /// When the holder stopped relying on the lock, in milliseconds since the start of the run.
         at_ms: u64,
     },
-    /// Draw the next number of a counter.
+    /// Increment a lock's fencing counter.
     Draw,
-    /// Put an item into a queue.
+    /// Push an item onto a queue.
     Push {
-        /// Which of the queues.
+        /// The index of the queue.
         queue: usize,
-        /// The item.
         value: u64,
-        /// When, in milliseconds since the run began.
+        /// The invocation time, in milliseconds since the start of the run.
         at_ms: u64,
     },
-    /// Take the next item out of a queue, or of the first of several that has one, and wait for it
-    /// if there is none.
+    /// Pop an item from the first non-empty of one or more queues, possibly blocking.
     Pop,
-    /// Move the next item of a list to the list behind it.
+    /// Move the head of a list to the next list of the chain.
     Move,
-    /// Have entries of a stream delivered that no consumer of the group has had.
+    /// Read stream entries that were never delivered to the consumer group (`XREADGROUP >`).
     Deliver {
-        /// When, in milliseconds since the run began.
+        /// The invocation time, in milliseconds since the start of the run.
         at_ms: u64,
     },
-    /// Take over entries that have been with their consumers for some time.
+    /// Claim pending entries from other consumers (`XAUTOCLAIM`).
     Claim {
-        /// For how long, in milliseconds.
+        /// The minimum idle time of a claimed entry, in milliseconds.
         idle_ms: u64,
-        /// When, in milliseconds since the run began.
+        /// The invocation time, in milliseconds since the start of the run.
         at_ms: u64,
     },
     /// Acknowledge an entry of a stream.
     Acknowledge(u64),
-    /// Read which entries each consumer of a group still has.
+    /// Read the pending entries list of the group and of each consumer.
     ReadPending,
 }
 
-/// What it was told.
+/// The result of an operation, as its client observed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// Done.
+    /// The operation succeeded.
     Ok,
     /// The register's value, if it has one.
     Value(Option<u64>),
@@ -88,64 +86,57 @@ pub enum Told {
     Found(bool),
     /// The length of each list after an append.
     Lengths(Vec<u64>),
-    /// The lists.
     Lists(Vec<Vec<u64>>),
-    /// The balances.
     Balances(Vec<i64>),
-    /// The lock is the client's.
+    /// The client acquired the lock.
     Held {
-        /// When the client knew, in milliseconds since the run began.
+        /// When the reply arrived, in milliseconds since the start of the run.
         from_ms: u64,
     },
-    /// The number that was drawn.
+    /// The new value of the fencing counter.
     Number(u64),
-    /// The item that was next and where it was, unless there was none.
+    /// The index of the source list and the popped item, or `None` if there was no item.
     Popped(Option<(usize, u64)>),
-    /// The entries that are the consumer's now.
+    /// Stream entries that were delivered to or claimed by the consumer.
     Delivered {
-        /// Their values.
         values: Vec<u64>,
-        /// When the client knew, in milliseconds since the run began.
+        /// When the reply arrived, in milliseconds since the start of the run.
         at_ms: u64,
     },
     /// Whether it was the first acknowledgement of the entry.
     Acknowledged(bool),
-    /// The ids of the entries that the group waits for, and of those that each consumer has.
+    /// The IDs of pending stream entries.
     Pending {
-        /// All together.
+        /// The pending entries list of the group.
         group: Vec<String>,
-        /// One list for each consumer.
+        /// The pending entries list of each consumer.
         consumers: Vec<Vec<String>>,
     },
-    /// Nobody knows whether something was popped for the client, which has gone.
+    /// The client disconnected before the reply to a pop; an item may have been popped for it.
     Gone {
-        /// When it went, in milliseconds since the run began.
+        /// When it disconnected, in milliseconds since the start of the run.
         at_ms: u64,
     },
-    /// It certainly did not happen.
+    /// The operation definitely had no effect.
     Refused,
-    /// Nobody knows whether it happened, or it may still happen.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
 /// One operation of one client on one key.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// Who asked.
     pub client: u32,
-    /// The key.
     pub key: String,
-    /// What was asked.
     pub ask: Ask,
-    /// Place in the order of all calls and returns at which it was asked.
+    /// The logical time of the call. All calls and returns of a run are totally ordered.
     pub called: u64,
-    /// Place at which the answer came; the end of time if it is unknown.
+    /// The logical time of the return, or `u64::MAX` if the outcome is unknown.
     pub returned: u64,
-    /// The answer.
     pub told: Told,
 }
 
-/// A history that all clients of a run write to.
+/// A handle to the history shared by all clients of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History(Rc<RefCell<Inner>>);
 
@@ -157,11 +148,11 @@ struct Inner {
 
 /// An operation that has been called and has not returned.
 #[derive(Debug)]
-#[must_use = "an operation that never returns is unknown for ever"]
+#[must_use = "the outcome stays unknown until it is recorded"]
 pub struct Pending(usize);
 
 impl History {
-    /// Records a call. Until it returns, its outcome is unknown.
+    /// Records a call. Its outcome is unknown until [`History::complete`] is called.
     pub fn call(&self, client: u32, key: &str, ask: Ask) -> Pending {
         let mut inner = self.0.borrow_mut();
         inner.clock += 1;
@@ -172,7 +163,7 @@ impl History {
         Pending(inner.operations.len() - 1)
     }
 
-    /// Records a return.
+    /// Records the result of a pending operation.
     pub fn returned(&self, pending: &Pending, told: Told) {
         let mut inner = self.0.borrow_mut();
         inner.clock += 1;
@@ -184,7 +175,7 @@ impl History {
         operation.told = told;
     }
 
-    /// Everything so far.
+    /// Returns all operations in call order.
     pub fn operations(&self) -> Vec<Operation> {
         self.0.borrow().operations.clone()
     }

@@ -1,24 +1,29 @@
-//! A deterministic simulation of whole clusters.
+//! Deterministic simulation testing of whole clusters.
 //!
-//! The real code of a node, from its sockets to its segments, runs under turmoil: one thread, a
-//! simulated network, simulated time, a disk in memory that forgets what was not synced. A *seed*
-//! decides everything: message delays, election timeouts, what the clients do, who crashes, which
-//! links break. The same seed gives the same run, to the byte, in any process; a failure is
-//! reported by its seed and can be looked at as often as one likes.
+//! The production code of a node, from sockets to log segments, runs under turmoil on one thread
+//! with a simulated network, simulated time and an in-memory disk that loses unsynced data. A
+//! *seed* determines everything: message delays, election timeouts, client operations, crashes and
+//! network partitions. The same seed reproduces the same run byte for byte in any process, so a
+//! failure can be replayed from its seed.
 //!
-//! One run is a [`Scenario`]: it forms a cluster, lets clients work on it ([`workload`]) while
-//! faults happen ([`faults`]), heals everything, and then checks what the clients saw against what
-//! may be seen ([`invariants`]).
+//! A [`Scenario`] is one run. It bootstraps a cluster, runs client [workloads](workload) while
+//! injecting faults according to a [fault profile](profile), heals all faults, and checks the
+//! recorded [`history`] against the [`invariants`].
 //!
 //! ```text
-//! make sim SEEDS=100            run a hundred scenarios
-//! make sim SEEDS=1 FROM=4711    run one again, with its trace
+//! make sim SEEDS=100            run 100 scenarios
+//! make sim SEEDS=1 FROM=4711    replay one scenario and print its trace
 //! ```
 //!
-//! What this does not show: real kernels, real disks, threads (the log, pulse and admin threads are
-//! replaced by work done in place), and bugs that need more than a few seconds of cluster time.
+//! Not covered: real kernels, real disks, threads (the work of the log, heartbeat and admin threads
+//! is done inline), and bugs that need more than a few seconds of cluster time.
+//!
+//! ```no_run
+//! let report = quoris_simulation::Scenario::new(4711).run();
+//! assert_eq!(report.violation, None, "{}", report.trace);
+//! ```
 
-// tokio's scheduler only repeats its choices when it can be seeded.
+// Seeding tokio's scheduler, which determinism requires, is an unstable feature.
 #[cfg(not(tokio_unstable))]
 compile_error!("build with --cfg tokio_unstable, as .cargo/config.toml of this repository does");
 

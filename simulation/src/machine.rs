@@ -1,4 +1,5 @@
-//! One machine of a run: a turmoil host that runs a node, and what is left of it when that is gone.
+//! A simulated machine: a turmoil host that runs a node, with the disk and clocks that outlive the
+//! node.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -26,51 +27,50 @@ use crate::random::Random;
 use crate::transport::SimulatedTcp;
 use crate::world::{BUS_PORT, PORT};
 
-/// When every run begins, in milliseconds since the Unix epoch.
+/// The wall clock time at the start of every run, in milliseconds since the Unix epoch.
 const BEGINNING_MS: u64 = 1_700_000_000_000;
-/// How long a sync takes at most on a disk that is well.
+/// The maximum fsync latency of a healthy disk.
 const SYNC_MS: u64 = 3;
 
-/// What is there whether its node runs or not.
+/// The state of a machine, which persists across node restarts.
 #[derive(Default)]
 pub struct Machine {
-    /// The host's name.
+    /// The turmoil host name.
     pub name: String,
-    /// Its address.
     pub ip: String,
-    /// Its disk.
     pub disk: MemoryDisk,
-    /// A byte of the disk that has changed by itself.
+    /// The injected disk corruption, if any.
     pub damage: RefCell<Option<Damage>>,
     /// Files were removed or rolled back, and the node has not started successfully since.
     pub has_lost_files: Cell<bool>,
-    /// How long each sync of the log takes, in milliseconds; 0 for a disk that is well.
+    /// The injected latency of each log fsync, in milliseconds; 0 for a healthy disk.
     pub sync_ms: Arc<AtomicU64>,
-    /// Its wall clock and boot clock.
+    /// The wall clock and the boot clock.
     pub clock: Rc<SimulatedClock>,
-    /// `cluster-node-timeout` from the next start on.
+    /// The `cluster-node-timeout` for the next start.
     pub timeout_ms: Cell<u64>,
-    /// The revision of the engine's behaviour that its release knows.
+    /// The highest engine version that the installed release supports.
     pub release: Cell<u32>,
-    /// The directive of this name.
+    /// The value of the `appendfsync` directive.
     pub appendfsync: &'static str,
-    /// The running node, to be looked into.
+    /// The running node's gateway, for inspection.
     pub running: RefCell<Weak<Gateway>>,
-    /// Whether it has power.
+    /// Whether the node's process is running.
     pub is_up: Cell<bool>,
-    /// Why its node has ended, until somebody has noticed.
+    /// Why the node exited on its own; taken by the harness.
     pub last_words: RefCell<Option<String>>,
-    /// Tells the running node to take a snapshot.
+    /// Triggers a snapshot on the running node.
     pub snapshot: Rc<Notify>,
 }
 
 impl Machine {
-    /// The node, if it runs.
+    /// Returns the node's gateway if it is running.
     pub fn node(&self) -> Option<Rc<Gateway>> {
         self.running.borrow().upgrade().filter(|_| self.is_up.get())
     }
 
-    /// One life of its node, from power-on until it ends or the machine is crashed.
+    /// Runs the node from power-on until it exits or the machine crashes. An exit that no injected
+    /// disk fault explains fails the simulation.
     pub async fn run(self: Rc<Self>, random: Random) -> turmoil::Result {
         let faults = self.disk.fault_count();
         let why = match self.live(random).await {
@@ -83,7 +83,7 @@ impl Machine {
         if self.has_lost_files.take() {
             losses::wipe(&self.disk);
         } else if self.disk.fault_count() == faults && !is_damaged {
-            return Err(format!("{} has ended, and its disk is well: {why}", self.name).into());
+            return Err(format!("{} exited although its disk is healthy: {why}", self.name).into());
         }
         *self.last_words.borrow_mut() = Some(why);
         Ok(())
@@ -134,14 +134,15 @@ async fn take_snapshots(node: Weak<Gateway>, wanted: Rc<Notify>) {
         wanted.notified().await;
         let Some(node) = node.upgrade() else { return };
         let group = node.shard.joined().map(|group| group.clone());
-        // A node that begins or is about to stop takes none.
+        // A node that is starting or stopping has no Raft group.
         if let Some(group) = group {
             let _ = group.trigger_snapshot().await;
         }
     }
 }
 
-/// Syncs the log a little later, as a thread would: whatever happens in between finds it unsynced.
+/// Creates syncers that fsync after a simulated delay, like a background thread, so that a crash
+/// can hit unsynced data.
 fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> Syncers {
     let (sync_ms, seed) = (Arc::clone(sync_ms), Arc::new(AtomicU64::new(seed)));
     Arc::new(move |durability: Durability| -> io::Result<Syncer> {
@@ -165,12 +166,12 @@ fn syncers(sync_ms: &Arc<AtomicU64>, seed: u64) -> Syncers {
                 Unsynced::run(batch);
             }
         });
-        // Whoever is gone does not wait for it.
+        // Sending fails only after the node has stopped.
         Ok(Syncer::by(move |job| drop(jobs.send(job))))
     })
 }
 
-/// What every node is started with; `ip` is its own address.
+/// Builds the configuration of the node with address `ip`.
 fn config(ip: &str, appendfsync: &str, timeout_ms: u64) -> Config {
     let (port, bus_port) = (PORT.to_string(), BUS_PORT.to_string());
     Config::from_flags(&[
@@ -196,22 +197,22 @@ fn config(ip: &str, appendfsync: &str, timeout_ms: u64) -> Config {
         "no",
         "--tcp-keepalive",
         "0",
-        // So small that a run has several, and that files of purged ones are written over.
+        // Small enough that a run rolls segments and recycles the files of purged ones.
         "--aof-segment-size",
         "16kb",
-        // So that whoever was away is sent a snapshot.
+        // Forces a lagging replica to catch up from a snapshot.
         "--repl-backlog-size",
         "0",
     ])
     .expect("these directives exist")
 }
 
-/// A machine's clocks, which deviate from simulated time as much as a fault says.
+/// A machine's clocks, which deviate from simulated time by an injected offset and drift.
 #[derive(Default)]
 pub struct SimulatedClock {
-    /// How far the wall clock is ahead.
+    /// The offset of the wall clock; negative if it is behind.
     pub ahead_ms: Cell<i64>,
-    /// By how many thousandths the boot clock runs too fast; negative for too slow.
+    /// The drift of the boot clock in parts per thousand; negative if it runs slow.
     drift: Cell<i32>,
     /// Simulated time and boot time when the drift last changed.
     since: Cell<(Duration, Duration)>,
@@ -241,7 +242,7 @@ impl Clock for SimulatedClock {
     }
 }
 
-/// Randomness that the seed of the run decides.
+/// Entropy derived from the seed of the run.
 struct SeededEntropy(RefCell<Random>);
 
 impl Entropy for SeededEntropy {

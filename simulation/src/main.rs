@@ -1,6 +1,6 @@
-//! Runs scenarios of the simulation; `simulate --help` tells which.
+//! The `simulate` binary: runs simulation scenarios for a range of seeds.
 //!
-//! Ends with 1 if an invariant was violated, and prints the seeds that did it.
+//! Prints the failing seeds and exits with status 1 if an invariant is violated.
 
 use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,35 +12,35 @@ use quoris_simulation::Scenario;
 use quoris_simulation::theme::Theme;
 use quoris_simulation::workload::Workload;
 
-/// Runs whole clusters in a deterministic simulation
+/// Run whole clusters in a deterministic simulation
 #[derive(Debug, Parser)]
 #[command(args_override_self = true)]
 struct Options {
-    /// How many seeds to run
+    /// Number of seeds to run
     #[arg(long, default_value_t = 20)]
     seeds: u64,
-    /// The first seed
+    /// First seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// What the runs are about, instead of what their seeds choose
+    /// Fault profile [default: chosen by the seed]
     #[arg(long)]
-    theme: Option<Theme>,
-    /// Shards of three nodes each, instead of as many as the theme needs
+    profile: Option<Theme>,
+    /// Number of three-node shards [default: set by the fault profile]
     #[arg(long)]
     shards: Option<usize>,
-    /// Run this workload alone, instead of three that the seed chooses
+    /// Run only this workload [default: three chosen by the seed]
     #[arg(long)]
     workload: Option<Workload>,
-    /// Print what happened in each run
+    /// Print the trace of each run
     #[arg(long)]
     trace: bool,
-    /// Let every fsync lie, to see that the checks notice
+    /// Make fsync a no-op, to verify that the checkers detect data loss
     #[arg(long)]
     lying_disks: bool,
-    /// Let clients ask again when the outcome is unknown, to see that the checks notice
+    /// Retry requests with an unknown outcome, to verify that the checkers detect duplicates
     #[arg(long)]
     careless_clients: bool,
-    /// End when so many seeds have failed
+    /// Stop after this many failing seeds
     #[arg(long)]
     failures: Option<usize>,
 }
@@ -49,13 +49,13 @@ fn main() -> ExitCode {
     let options = Options::parse();
     let failed = if options.seeds == 1 { run_here(&options) } else { run_apart(&options) };
     let Some(seed) = failed else { return ExitCode::SUCCESS };
-    let theme = options.theme.as_ref().and_then(ValueEnum::to_possible_value);
-    let theme = theme.map(|theme| format!(" THEME={}", theme.get_name())).unwrap_or_default();
-    println!("run one again: make sim SEEDS=1 FROM={seed}{theme}");
+    let theme = options.profile.as_ref().and_then(ValueEnum::to_possible_value);
+    let theme = theme.map(|theme| format!(" PROFILE={}", theme.get_name())).unwrap_or_default();
+    println!("to replay: make sim SEEDS=1 FROM={seed}{theme}");
     ExitCode::FAILURE
 }
 
-/// Runs one seed. Returns it if it has failed.
+/// Runs one seed in this process and returns it if it failed.
 fn run_here(options: &Options) -> Option<u64> {
     let report = scenario(options, options.from).run();
     if options.trace {
@@ -69,8 +69,8 @@ fn run_here(options: &Options) -> Option<u64> {
     has_failed.then_some(options.from)
 }
 
-/// Runs each seed in a process of its own, so that none finds anything that another has left, and one
-/// for each core at a time. Returns the first that has failed.
+/// Runs each seed in its own process, so that runs share no state, with one process per core.
+/// Returns the lowest failing seed.
 #[expect(clippy::disallowed_methods, reason = "nothing is simulated in this process")]
 fn run_apart(options: &Options) -> Option<u64> {
     let (next, (sender, results)) = (AtomicU64::new(options.from), mpsc::channel());
@@ -105,17 +105,17 @@ fn run_apart(options: &Options) -> Option<u64> {
     failed.into_iter().min()
 }
 
-/// What the summary of a single seed begins with.
+/// The prefix of the summary line that a child process prints.
 const SUMMARY: &str = "1 seeds, ";
 
 fn summarize(seeds: u64, operations: usize, failed: usize) {
     println!("{seeds} seeds, {operations} operations, {failed} failed");
 }
 
-/// Runs this program again for one seed. Returns whether that went well, and what it said.
+/// Runs one seed in a child process. Returns whether it passed, and its output.
 fn run_in_process(seed: u64) -> (bool, String) {
     let program = env::current_exe().expect("a running program has a path");
-    // What is said last counts.
+    // Later flags override earlier ones.
     let output = Command::new(program)
         .args(env::args_os().skip(1))
         .args(["--seeds", "1", "--from", &seed.to_string()])
@@ -123,7 +123,7 @@ fn run_in_process(seed: u64) -> (bool, String) {
         .output()
         .expect("this program can be run again");
     if output.stdout.is_empty() {
-        // A panic has ended it before it could say anything.
+        // The child panicked before printing a result.
         let panic = String::from_utf8_lossy(&output.stderr);
         let panic: Vec<_> = panic.trim().lines().take(2).collect();
         return (false, format!("seed {seed}: {}\n", panic.join(" ")));
@@ -134,7 +134,7 @@ fn run_in_process(seed: u64) -> (bool, String) {
 fn scenario(options: &Options, seed: u64) -> Scenario {
     Scenario {
         seed,
-        theme: options.theme,
+        theme: options.profile,
         shards: options.shards,
         only: options.workload,
         disks_are_honest: !options.lying_disks,

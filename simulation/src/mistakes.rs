@@ -1,54 +1,55 @@
-//! Plants mistakes in a copy of the code, one after the other, to see that the simulation notices each.
+//! Mutation testing for the simulation: injects known bugs into a copy of the source, one at a
+//! time, and verifies that the simulation detects each.
 //!
-//! A check that has never failed proves little. Each of these takes away something on which safety
-//! rests; a run of the simulation has to go wrong for it within [`SEEDS_MAX`] seeds. `make mistakes`
-//! does it for all, `make mistakes MISTAKES=seal` for those with this word in their name.
+//! Each mutant removes something that safety depends on, and must cause a failing run within
+//! [`SEEDS_MAX`] seeds. `make mutants` tests all of them; `make mutants MUTANTS=seal` tests those
+//! whose description contains "seal".
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{env, fs};
 
-/// Within so many runs each mistake has to be noticed.
+/// The number of seeds within which a mutant must be detected.
 const SEEDS_MAX: &str = "200";
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// One thing that a node could get wrong.
+/// A bug that is injected by replacing a snippet of source code.
 struct Mistake {
     what: &'static str,
-    /// What runs have to be about for it to matter.
+    /// The fault profile that exposes the bug.
     theme: &'static str,
     file: &'static str,
-    /// What stands there, once.
+    /// The snippet to replace. It must occur exactly once in `file`.
     right: &'static str,
     wrong: &'static str,
 }
 
 const MISTAKES: &[Mistake] = &[
     Mistake {
-        what: "the source of a move hands slots over without having sealed them",
+        what: "the migration source hands over slots without sealing them",
         theme: "moves",
         file: "node/shard/src/migration/source.rs",
         right: "let is_sealed = matches!(mark, Mark::Sealed(_));",
         wrong: "let is_sealed = matches!(mark, Mark::Sealed(_)) || carried.is_near_the_end();",
     },
     Mistake {
-        what: "the source of a move hands over empty slots that the target has not staged",
+        what: "the migration source hands over empty slots that the target has not staged",
         theme: "moves",
         file: "node/shard/src/migration/source.rs",
         right: "carried.post.is_staged.get() && outbox.has_room()",
         wrong: "outbox.has_room()",
     },
     Mistake {
-        what: "the source of a move overlooks that a key has changed since it was sent",
+        what: "the migration source misses a key that changed after it was sent",
         theme: "moves",
         file: "node/engine/src/keyspace/leaving.rs",
         right: "if !self.slots.as_ref().is_some_and(|slots| slots.contains(key.slot)) {",
         wrong: "if self.slots.is_none() || key.slot.number() < u16::MAX {",
     },
     Mistake {
-        what: "the source of a move drops slots before it is decided that they have moved",
+        what: "the migration source drops slots before the migration is committed",
         theme: "moves",
         file: "node/shard/src/migration/source.rs",
         right: "self.decide(Step::Move {",
@@ -56,7 +57,7 @@ const MISTAKES: &[Mistake] = &[
             self.decide(Step::Move {",
     },
     Mistake {
-        what: "the target of a move serves slots before it is decided that they have moved",
+        what: "the migration target serves slots before the migration is committed",
         theme: "moves",
         file: "node/shard/src/migration/target.rs",
         right: "TargetDuty::Wait | TargetDuty::Stage | TargetDuty::Keep => {",
@@ -64,21 +65,21 @@ const MISTAKES: &[Mistake] = &[
             TargetDuty::Wait | TargetDuty::Stage => {",
     },
     Mistake {
-        what: "the target of a move keeps what an earlier attempt has brought",
+        what: "the migration target keeps keys from an earlier attempt",
         theme: "moves",
         file: "node/engine/src/keyspace/slots.rs",
         right: "matches!(change, SlotChange::Stage | SlotChange::Drop)",
         wrong: "matches!(change, SlotChange::Drop)",
     },
     Mistake {
-        what: "a snapshot does not say which slots its shard serves",
+        what: "a snapshot omits the slot states",
         theme: "moves",
         file: "node/engine/src/snapshot/write.rs",
         right: "if !slots.is_empty() {",
         wrong: "if slots.len() == usize::MAX {",
     },
     Mistake {
-        what: "the leader goes on counting a voter that was removed",
+        what: "the leader still counts a removed voter toward the quorum",
         theme: "members",
         file: "node/consensus/src/group/members.rs",
         right: "let Some(step) = next_step(&self.picture(since), wanted)",
@@ -88,7 +89,7 @@ const MISTAKES: &[Mistake] = &[
         let Some(step) = next_step(&picture, &wanted)",
     },
     Mistake {
-        what: "entries count as written before they are",
+        what: "log entries are acknowledged before fsync",
         theme: "outages",
         file: "node/consensus/src/log/segments.rs",
         right: "        syncer.submit(ticket, ",
@@ -96,7 +97,7 @@ const MISTAKES: &[Mistake] = &[
         Syncer::skip().submit(ticket, ",
     },
     Mistake {
-        what: "a vote is not written down",
+        what: "a vote is not persisted",
         theme: "outages",
         file: "node/consensus/src/log/ballot.rs",
         right: "self.lease.vote_saved(vote);",
@@ -106,7 +107,7 @@ const MISTAKES: &[Mistake] = &[
         }",
     },
     Mistake {
-        what: "a leader answers reads after its lease has run out",
+        what: "a leader serves reads after its lease has expired",
         theme: "outages",
         file: "node/consensus/src/lease.rs",
         right: "deadline == FOREVER || nanos(boot_time()) < deadline",
@@ -136,7 +137,7 @@ const MISTAKES: &[Mistake] = &[
         true",
     },
     Mistake {
-        what: "followers draw other random numbers than their leader",
+        what: "followers use a different random seed than the leader",
         theme: "outages",
         file: "node/shard/src/machine.rs",
         right: "let mut outcome = Ok(0);",
@@ -144,7 +145,7 @@ const MISTAKES: &[Mistake] = &[
         stamp.seed ^= 1;",
     },
     Mistake {
-        what: "followers apply entries a moment later than their leader",
+        what: "followers apply entries with a later timestamp than the leader",
         theme: "outages",
         file: "node/shard/src/machine.rs",
         right: "let mut outcome = Ok(0);",
@@ -152,14 +153,14 @@ const MISTAKES: &[Mistake] = &[
         stamp.now_ms += 1;",
     },
     Mistake {
-        what: "a client whose write may have happened is told that it has not",
+        what: "a write with an unknown outcome is reported as not executed",
         theme: "outages",
         file: "node/gateway/src/turn/pending.rs",
         right: "(Failure::Unknown, _) if kind != Kind::Read => crate::replies::OUTCOME_UNKNOWN,",
         wrong: "(Failure::Unknown, _) if kind != Kind::Read => crate::replies::TRY_AGAIN,",
     },
     Mistake {
-        what: "EXEC does not look whether a watched key has changed",
+        what: "EXEC ignores changes to watched keys",
         theme: "outages",
         file: "node/gateway/src/dispatch/transaction.rs",
         right: "if watching.is_changed()
@@ -176,22 +177,22 @@ fn main() -> Outcome<ExitCode> {
     for mistake in MISTAKES.iter().filter(|mistake| mistake.what.contains(&word)) {
         let noticed = with_planted(&copy, mistake, || run(&copy, mistake))?;
         missed += usize::from(noticed.is_none());
-        let noticed = noticed.unwrap_or_else(|| format!("NOT NOTICED in {SEEDS_MAX} runs"));
+        let noticed = noticed.unwrap_or_else(|| format!("SURVIVED {SEEDS_MAX} seeds"));
         println!("{}\n    {noticed}", mistake.what);
     }
-    println!("{missed} not noticed");
+    println!("{missed} mutants survived");
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The directory of the whole repository.
+/// Returns the repository root.
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Brings a copy of the code up to date, in which mistakes do no harm. Files that have not changed are
-/// left alone, so that little has to be built anew.
+/// Updates the scratch copy of the source tree and returns its path. Unchanged files are not
+/// rewritten, which keeps builds incremental.
 fn copy_of_the_code() -> Outcome<PathBuf> {
-    let (root, copy) = (root(), root().join("target/mistakes"));
+    let (root, copy) = (root(), root().join("target/mutants"));
     let listing = ["ls-files", "--cached", "--others", "--exclude-standard"];
     let listed = Command::new("git").args(listing).current_dir(&root).output()?;
     for file in String::from_utf8(listed.stdout)?.lines() {
@@ -206,7 +207,7 @@ fn copy_of_the_code() -> Outcome<PathBuf> {
     Ok(copy)
 }
 
-/// Does something while a mistake is in the copy.
+/// Applies `mutant` to the copy, runs `work`, and restores the file.
 fn with_planted<R>(
     copy: &Path,
     mistake: &Mistake,
@@ -220,23 +221,25 @@ fn with_planted<R>(
     result
 }
 
-/// What the simulation has to say about the copy, if it notices something.
+/// Builds and runs the simulation in `copy`. Returns the first violation, or `None` if the mutant
+/// survived.
 fn run(copy: &Path, mistake: &Mistake) -> Outcome<Option<String>> {
     let cargo = |verb: &str| {
         let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.args([verb, "--quiet", "--profile", "sim", "--locked", "-p", "quoris-simulation"]);
-        // What is not the project's own is built once for both.
+        // Share the target directory, so that dependencies are built only once.
         cargo.args(["--bin", "simulate"]).arg("--target-dir").arg(root().join("target"));
-        // The copy would have them from two configurations.
+        // The copy is nested in the repository, so Cargo would otherwise merge the flags of two
+        // config files.
         cargo.env("RUSTFLAGS", "--cfg tokio_unstable").current_dir(copy);
         cargo
     };
     let built = cargo("build").output()?;
     if !built.status.success() {
         let why = String::from_utf8_lossy(&built.stderr).into_owned();
-        return Err(format!("it cannot be built if {}\n{why}", mistake.what).into());
+        return Err(format!("failed to build mutant: {}\n{why}", mistake.what).into());
     }
-    let options = ["--", "--failures", "1", "--seeds", SEEDS_MAX, "--theme", mistake.theme];
+    let options = ["--", "--failures", "1", "--seeds", SEEDS_MAX, "--profile", mistake.theme];
     let output = cargo("run").args(options).output()?;
     let told = String::from_utf8(output.stdout)?;
     Ok(if output.status.success() { None } else { told.lines().next().map(str::to_owned) })

@@ -1,5 +1,5 @@
-//! Panics of a node's tasks. In production a panic ends the process; here tokio would catch it, and
-//! the run would go on without the task.
+//! Detects panics in node tasks. A panic aborts a production process, but here tokio would catch it
+//! and the run would continue without the task.
 
 use std::cell::RefCell;
 use std::panic;
@@ -9,13 +9,13 @@ thread_local! {
     static LAST: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Takes note of panics on this thread from now on, and forgets what there was.
+/// Starts recording panics on this thread and clears any earlier record.
 pub fn watch() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = panic::take_hook();
         panic::set_hook(Box::new(move |what| {
-            // Others may follow from the first.
+            // Keep the first panic, because later ones may be its consequences.
             LAST.with_borrow_mut(|last| last.get_or_insert_with(|| what.to_string()).len());
             before(what);
         }));
@@ -23,7 +23,7 @@ pub fn watch() {
     LAST.set(None);
 }
 
-/// The last panic, if there was one.
+/// Takes the message of the first panic since the previous call, if any.
 pub fn last() -> Option<String> {
     LAST.take()
 }

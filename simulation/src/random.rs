@@ -1,25 +1,23 @@
-//! The generator behind a run: everything that happens is drawn from one seed.
+//! The seeded random number generator from which every choice of a run is derived.
 
 use std::time::Duration;
 
-/// `SplitMix64` (Steele, Lea, Flood, OOPSLA 2014): small, and fixed for ever, so that a seed that
-/// failed once fails again after any upgrade of a dependency.
+/// `SplitMix64` (Steele, Lea, Flood, OOPSLA 2014). Implemented here so that dependency upgrades
+/// cannot change what a seed produces.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The sequence of `seed`.
     pub const fn new(seed: u64) -> Self {
         Random(seed)
     }
 
-    /// An independent generator for one part of the run.
+    /// Derives an independent generator; `part` distinguishes its purpose.
     #[must_use]
     pub fn fork(&mut self, part: u64) -> Random {
         Random(self.next_u64() ^ part.wrapping_mul(0xd6e8_feb8_6659_fd93))
     }
 
-    /// 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -28,23 +26,23 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, which is not zero.
+    /// Returns a number in `0..bound`. Panics if `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a choice needs something to choose from");
+        assert!(bound > 0, "the bound must be positive");
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// True with a probability of `percent` in a hundred.
+    /// Returns true with a probability of `percent` percent.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// A time between two bounds, in whole milliseconds.
+    /// Returns a duration of `from..=to` whole milliseconds.
     pub fn millis(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_millis(from + self.below(to - from + 1))
     }
 
-    /// One of several.
+    /// Returns a random element. Panics if `items` is empty.
     pub fn choose<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }

@@ -1,4 +1,4 @@
-//! One run: a seed, and everything that follows from it.
+//! One simulation run: bootstrap, workloads under faults, recovery and invariant checks.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,51 +16,50 @@ use crate::workload::{Context, Workload};
 use crate::world::Nodes;
 use crate::{forming, invariants, panics};
 
-/// Workloads in one run.
+/// The number of workloads per run.
 const WORKLOADS: usize = 3;
-/// Clients of each workload.
+/// The number of clients per workload.
 const CLIENTS: usize = 2;
-/// Faults in one run.
+/// The number of faults per run.
 const FAULTS: usize = 5;
-/// Simulated time after which a run that has not ended has failed.
+/// A run fails if it has not finished after this much simulated time.
 const LIMIT: Duration = Duration::from_mins(2);
-/// Simulated time between the last cure and the last reads.
+/// The simulated time allowed for recovery after the last fault is healed.
 const SETTLING: Duration = Duration::from_secs(3);
 
-/// Simulated time between two upgrades once everything has healed.
+/// The simulated time between node upgrades during recovery.
 const UPGRADE: Duration = Duration::from_millis(500);
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// Decides everything.
+    /// Determines every random choice.
     pub seed: u64,
-    /// What it is about, instead of what the seed chooses.
+    /// The fault profile; `None` lets the seed choose.
     pub theme: Option<Theme>,
-    /// Shards of three nodes each, instead of as many as the theme needs.
+    /// The number of three-node shards; `None` uses the default of the profile.
     pub shards: Option<usize>,
-    /// The one workload to run, instead of some that the seed chooses.
+    /// A single workload to run; `None` lets the seed choose several.
     pub only: Option<Workload>,
-    /// Whether `fsync` keeps its promise once the cluster is formed. Only a test says no.
+    /// If false, `fsync` is a no-op after bootstrap. Used only to test the checkers.
     pub disks_are_honest: bool,
-    /// Whether clients know that an outcome may be unknown, instead of asking again. Only a test
-    /// says no.
+    /// If false, clients retry requests whose outcome is unknown. Used only to test the checkers.
     pub clients_are_careful: bool,
 }
 
-/// What came of it.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What happened, line by line.
+    /// The events and operations of the run, one per line.
     pub trace: String,
-    /// Operations that the clients asked for.
+    /// The number of client operations.
     pub operations: usize,
-    /// The first invariant that was violated, in words.
+    /// A description of the first invariant violation, if any.
     pub violation: Option<String>,
 }
 
 impl Scenario {
-    /// An ordinary run.
+    /// Creates a scenario in which `seed` chooses everything.
     pub fn new(seed: u64) -> Self {
         Scenario {
             seed,
@@ -72,7 +71,7 @@ impl Scenario {
         }
     }
 
-    /// Runs it.
+    /// Runs the scenario to completion.
     pub fn run(self) -> Report {
         panics::watch();
         let mut random = Random::new(self.seed);
@@ -99,7 +98,7 @@ impl Scenario {
             workloads,
             random,
         };
-        run.stage.note(&format!("seed {} is about {theme:?}, {shape:?}", self.seed));
+        run.stage.note(&format!("seed {}: profile {theme:?}, {shape:?}", self.seed));
         run.play(schedule)
     }
 }
@@ -124,10 +123,10 @@ struct Run {
     formed: Rc<Cell<bool>>,
     stop: Rc<Cell<bool>>,
     running: Rc<Cell<u32>>,
-    /// Who owns which slot by the logs, once there is a cluster.
+    /// Slot ownership according to the shard logs; `None` before bootstrap.
     owners: Option<Owners>,
     disks_are_honest: bool,
-    /// Whether nodes are started again that end by themselves.
+    /// Whether nodes that exit on their own are restarted immediately.
     are_restarted: bool,
     clients_are_careful: bool,
     workloads: Vec<Workload>,
@@ -149,7 +148,7 @@ impl Run {
 
     fn act(&mut self, schedule: Schedule) -> Result<(), String> {
         self.form();
-        self.step_until("the cluster is formed", |run| run.formed.get())?;
+        self.step_until("the cluster is bootstrapped", |run| run.formed.get())?;
         self.owners = self.stage.nodes.topology().map(|topology| Owners::of(&topology));
         if !self.disks_are_honest {
             self.stage.nodes.ignore_syncs();
@@ -165,13 +164,13 @@ impl Run {
         }
         self.come_to_rest()?;
         self.stop.set(true);
-        self.step_until("the clients come to an end", |run| run.running.get() == 0)?;
+        self.step_until("the clients have stopped", |run| run.running.get() == 0)?;
         self.finish();
-        self.step_until("the last reads are done", |run| run.running.get() == 0)?;
+        self.step_until("the final reads have completed", |run| run.running.get() == 0)?;
         self.compare_replicas()
     }
 
-    /// Everything has healed: whatever was begun has to come to its end.
+    /// Upgrades and restarts all nodes, then waits for operator tasks and migrations to finish.
     fn come_to_rest(&mut self) -> Result<(), String> {
         for node in 0..self.stage.nodes.names().len() {
             if self.stage.nodes.upgrade(&mut self.stage.sim, node) {
@@ -181,9 +180,9 @@ impl Run {
         self.stage.nodes.restart_all(&mut self.stage.sim);
         self.are_restarted = true;
         self.pass(SETTLING)?;
-        self.step_until("the operators are done", |run| run.stage.is_quiet())?;
+        self.step_until("all operator tasks have finished", |run| run.stage.is_quiet())?;
         moves::tell_all(&mut self.stage, "RESUME");
-        self.step_until("all moves have come to an end", |run| run.stage.nodes.are_settled())
+        self.step_until("all migrations have finished", |run| run.stage.nodes.are_settled())
     }
 
     fn form(&mut self) {
@@ -192,7 +191,7 @@ impl Run {
         self.stage.sim.client("operator", async move {
             forming::form(&nodes, 2, random).await;
             formed.set(true);
-            // The simulation would end with its last client.
+            // turmoil ends the simulation when its last client finishes.
             std::future::pending::<()>().await;
             Ok(())
         });
@@ -249,26 +248,26 @@ impl Run {
 
     fn pass(&mut self, time: Duration) -> Result<(), String> {
         let until = self.stage.sim.elapsed() + time;
-        self.step_until("time passes", |run| run.stage.sim.elapsed() >= until)
+        self.step_until("the delay has elapsed", |run| run.stage.sim.elapsed() >= until)
     }
 
     fn step_until(&mut self, what: &str, done: impl Fn(&Run) -> bool) -> Result<(), String> {
         while !done(self) {
             if self.stage.sim.elapsed() >= LIMIT {
-                return Err(format!("time was up before {what}"));
+                return Err(format!("timed out waiting until {what}"));
             }
-            // A client's panic comes out here: it ends the run, whose trace tells how it came to that.
+            // Catch client panics, so that the run still produces a report and a trace.
             let step = catch_unwind(AssertUnwindSafe(|| self.stage.sim.step()));
             let stepped = step.unwrap_or(Ok(false)).map_err(|error| error.to_string());
             if let Some(problem) = panics::last().or(stepped.err()) {
-                return Err(format!("while {what}: {problem}"));
+                return Err(format!("while waiting until {what}: {problem}"));
             }
             self.look()?;
         }
         Ok(())
     }
 
-    /// What has to hold after every step.
+    /// Handles node exits and checks slot ownership. Called after every simulation step.
     fn look(&mut self) -> Result<(), String> {
         let ended = self.stage.nodes.ended(&mut self.stage.sim);
         ended.iter().for_each(|words| self.stage.note(words));

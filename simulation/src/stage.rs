@@ -1,5 +1,5 @@
-//! Where faults happen: the simulated network with the nodes in it, and operators who ask them for
-//! something.
+//! The harness that faults act on: the simulated network, its nodes, and simulated operators who
+//! send administrative commands.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,28 +12,23 @@ use crate::client::ask;
 use crate::trace::Trace;
 use crate::world::{Nodes, PORT, Seeds};
 
-/// How often an operator asks for something that cannot be done just now.
+/// The number of times an operator tries a command that fails transiently.
 const ATTEMPTS: usize = 12;
-/// How long it waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(6);
-/// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A run as its faults see it.
+/// The parts of a run that a fault can manipulate.
 pub struct Stage {
-    /// The network.
     pub sim: Sim<'static>,
-    /// The nodes.
     pub nodes: Nodes,
-    /// What has happened.
     pub trace: Trace,
-    /// Errands that were begun.
+    /// The number of operator tasks spawned so far.
     errands: u32,
-    /// Errands that are under way.
+    /// The number of operator tasks still running.
     open: Rc<Cell<u32>>,
 }
 
-/// Asks nodes for something, as a person at a terminal would.
+/// A simulated administrator who sends commands to nodes, with retries.
 pub struct Operator {
     ips: Vec<String>,
     seeds: Seeds,
@@ -41,17 +36,16 @@ pub struct Operator {
 }
 
 impl Stage {
-    /// Where nothing has happened yet.
     pub fn new(sim: Sim<'static>, nodes: Nodes) -> Stage {
         Stage { sim, nodes, trace: Trace::default(), errands: 0, open: Rc::default() }
     }
 
-    /// Notes what has happened.
+    /// Adds a timestamped line to the trace.
     pub fn note(&self, what: &str) {
         self.trace.line(self.sim.elapsed(), what);
     }
 
-    /// Sends somebody to do something, who is done when it is done or cannot be.
+    /// Runs `run` in the background as a new turmoil client.
     pub fn errand(&mut self, run: impl AsyncFnOnce(Operator) + 'static) {
         let operator = Operator {
             ips: self.nodes.ips(),
@@ -61,47 +55,47 @@ impl Stage {
         self.errands += 1;
         self.open.set(self.open.get() + 1);
         let open = Rc::clone(&self.open);
-        self.sim.client(format!("errand{}", self.errands), async move {
+        self.sim.client(format!("operator{}", self.errands), async move {
             run(operator).await;
             open.set(open.get() - 1);
             Ok(())
         });
     }
 
-    /// Whether nobody is still about something.
+    /// Returns whether all operator tasks have finished.
     pub fn is_quiet(&self) -> bool {
         self.open.get() == 0
     }
 }
 
 impl Operator {
-    /// The address of a node, without its port.
+    /// Returns the IP address of a node.
     pub fn ip(&self, node: usize) -> String {
         self.ips[node].clone()
     }
 
-    /// Clients may count on this node from now on.
+    /// Adds a node to the clients' seed list.
     pub fn announce(&self, node: usize) {
         self.seeds.add(format!("{}:{PORT}", self.ips[node]));
     }
 
-    /// Clients must not turn to this node any more.
+    /// Removes a node from the clients' seed list.
     pub fn withdraw(&self, node: usize) {
         self.seeds.remove(&format!("{}:{PORT}", self.ips[node]));
     }
 
-    /// Asks one node until it agrees; none if it never does.
+    /// Sends a command to one node. Returns `None` if it fails permanently or all attempts fail.
     pub async fn tell(&self, node: usize, words: &[&str]) -> Option<Reply> {
         self.insist(words, |_| format!("{}:{PORT}", self.ips[node])).await
     }
 
-    /// Asks one member after the other until one agrees.
+    /// Like [`Operator::send_to`], but tries the seed nodes in rotation.
     pub async fn tell_anybody(&self, words: &[&str]) -> Option<Reply> {
         let seeds = self.seeds.all();
         self.insist(words, |attempt| seeds[attempt % seeds.len()].clone()).await
     }
 
-    /// The same without one of them; none if there are no others.
+    /// Like [`Operator::send_to_any`], but skips one node. Returns `None` if there is no other.
     pub async fn tell_others(&self, than: usize, words: &[&str]) -> Option<Reply> {
         let mut seeds = self.seeds.all();
         seeds.retain(|seed| *seed != format!("{}:{PORT}", self.ips[than]));
@@ -116,9 +110,10 @@ impl Operator {
         for attempt in 0..ATTEMPTS {
             match ask(&whom(attempt), words, PATIENCE).await {
                 Ok(Reply::Error(problem)) => {
-                    // What is wrong now will be wrong in a moment. What is undecided must be seen through.
+                    // An ERR reply is permanent, unless it reports an unknown outcome, which must
+                    // be retried until it is settled.
                     let is_final =
-                        problem.starts_with("ERR") && !problem.ends_with("may happen yet");
+                        problem.starts_with("ERR") && !problem.ends_with("may still be applied");
                     last = problem;
                     if is_final {
                         break;

@@ -1,4 +1,5 @@
-//! What a run is about: the shape of its cluster, which faults it is made of, and who works there.
+//! Fault profiles. A profile determines the cluster layout, the mix of faults and the permitted
+//! workloads of a run.
 
 use std::rc::Rc;
 
@@ -11,56 +12,56 @@ use crate::faults::{
 use crate::random::Random;
 use crate::workload::Workload;
 
-/// A kind of run.
+/// A family of faults that a run concentrates on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Theme {
-    /// Machines lose power, and links break.
+    /// Power loss, process kills and network partitions.
     Outages,
-    /// Disks fail, are full, slow, or have changed what is on them.
+    /// Disk errors, full disks, slow disks and corruption.
     Storage,
-    /// Slots move between two shards.
+    /// Slot migrations between two shards.
     Moves,
-    /// Nodes join and leave.
+    /// Membership changes.
     Members,
-    /// Clocks are apart, jump and drift, and nodes have different timeouts.
+    /// Clock skew, jumps and drift, and mismatched node timeouts.
     Clocks,
-    /// Nodes are of an old release, and are upgraded one by one.
+    /// A rolling upgrade from an old engine version.
     Upgrades,
-    /// Nobody syncs the log, and followers lose power.
+    /// Follower power loss with `appendfsync no`.
     Unsynced,
-    /// Files are lost or rolled back, and data directories are wiped.
+    /// Lost or rolled-back files and wiped data directories.
     Losses,
 }
 
-/// The nodes of a run.
+/// The size and initial configuration of the simulated cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
-    /// Shards of three nodes each.
+    /// The number of three-node shards.
     pub shards: usize,
-    /// Nodes that belong to no cluster when the run begins.
+    /// The number of nodes that start outside the cluster.
     pub spares: usize,
-    /// The revision of the engine's behaviour that the nodes know at first.
+    /// The engine version that the nodes support initially.
     pub release: u32,
-    /// The directive of this name.
+    /// The value of the `appendfsync` directive.
     pub appendfsync: &'static str,
-    /// The `cluster-node-timeout` that the nodes have at first.
+    /// The initial `cluster-node-timeout`.
     pub timeout_ms: u64,
 }
 
 impl Shape {
-    /// All of them.
+    /// Returns the total number of nodes, including spares.
     pub fn nodes(self) -> usize {
         self.shards * 3 + self.spares
     }
 }
 
-/// Draws one fault of a kind.
+/// Generates a random fault of one kind.
 pub(crate) type Draw = fn(&mut Random, Shape) -> Rc<dyn Fault>;
 
-/// Kinds of faults, each with its share in all that are drawn.
+/// Fault generators with their relative weights.
 type Mix = &'static [(u64, Draw)];
 
-/// Outages of machines and links, which are part of every theme.
+/// The crash and network faults that several profiles share.
 const OUTAGES: Mix = &[
     (3, power::crash_leader),
     (1, power::crash_one),
@@ -72,7 +73,7 @@ const OUTAGES: Mix = &[
 ];
 
 impl Theme {
-    /// All of them, each with its share in the runs of which nobody says what they are about.
+    /// Every profile with its weight in the random choice.
     const ALL: [(u64, Theme); 8] = [
         (3, Theme::Outages),
         (2, Theme::Storage),
@@ -84,12 +85,12 @@ impl Theme {
         (1, Theme::Losses),
     ];
 
-    /// What a run is about if nobody says so.
+    /// Picks a profile at random, by weight.
     pub(crate) fn draw(random: &mut Random) -> Theme {
         pick(random, &Theme::ALL)
     }
 
-    /// The nodes that it needs.
+    /// Returns the cluster that this profile needs.
     pub(crate) fn shape(self) -> Shape {
         let shape = Shape {
             shards: 1,
@@ -108,11 +109,11 @@ impl Theme {
         }
     }
 
-    /// What lasts for a while and is over then.
+    /// Returns the faults that last for a period and are then healed.
     fn faults(self) -> Mix {
         match self {
             Theme::Outages | Theme::Members | Theme::Upgrades => OUTAGES,
-            // Nothing is lost for as long as the leader remembers.
+            // Without fsync, acknowledged writes survive only while the leader stays up.
             Theme::Unsynced => &[(1, power::crash_follower)],
             Theme::Losses => &[(4, losses::lose_files), (1, power::crash_all), (1, power::kill)],
             Theme::Storage => &[
@@ -145,7 +146,7 @@ impl Theme {
         }
     }
 
-    /// What happens at one moment, between faults and in the middle of them.
+    /// Returns the instantaneous events, which occur between and during faults.
     fn events(self) -> Mix {
         match self {
             Theme::Outages | Theme::Storage | Theme::Clocks => {
@@ -174,7 +175,7 @@ impl Theme {
         }
     }
 
-    /// How many events there can be between two turns of faults.
+    /// Returns the maximum number of events between two consecutive fault starts or ends.
     pub(crate) fn events_per_pause(self) -> u64 {
         match self {
             Theme::Outages | Theme::Storage | Theme::Clocks | Theme::Unsynced | Theme::Losses => 1,
@@ -182,19 +183,19 @@ impl Theme {
         }
     }
 
-    /// Draws something that lasts for a while.
+    /// Generates a random lasting fault.
     pub(crate) fn fault(self, random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
         pick(random, self.faults())(random, shape)
     }
 
-    /// Draws something that happens at one moment.
+    /// Generates a random instantaneous event.
     pub(crate) fn event(self, random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
         pick(random, self.events())(random, shape)
     }
 
-    /// Whether a workload can hold what it promises under these faults.
+    /// Returns whether the invariants of `workload` are expected to hold under this profile.
     pub(crate) fn suits(self, workload: Workload) -> bool {
-        // A time to live is as right as the leader's clock.
+        // Lock TTLs and idle times are only as accurate as the leader's clock.
         self != Theme::Clocks || !matches!(workload, Workload::Locks | Workload::Groups)
     }
 }
@@ -206,5 +207,5 @@ fn pick<T: Copy>(random: &mut Random, from: &[(u64, T)]) -> T {
         place = place.wrapping_sub(*share);
         is_here
     });
-    chosen.expect("the place is within the sum of all shares").1
+    chosen.expect("the point is below the sum of the weights").1
 }

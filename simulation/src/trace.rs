@@ -1,4 +1,4 @@
-//! What happened in a run, line by line, so that two runs can be compared to the byte.
+//! The trace of a run. Two runs of the same seed must produce identical traces.
 
 use std::cell::RefCell;
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::history::Operation;
 
-/// A trace that everything in a run writes to.
+/// A handle to the trace shared by all parts of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Trace(Rc<RefCell<String>>);
 
@@ -15,18 +15,17 @@ impl Trace {
     /// Adds a line, stamped with simulated time.
     pub fn line(&self, at: Duration, what: &str) {
         let mut text = self.0.borrow_mut();
-        writeln!(text, "{:>9.3}s {what}", at.as_secs_f64()).expect("a string takes any text");
+        writeln!(text, "{:>9.3}s {what}", at.as_secs_f64()).expect("writing to a String cannot fail");
     }
 
-    /// Adds what the clients asked and were told.
+    /// Appends the client operations, one per line.
     pub fn history(&self, operations: &[Operation]) {
         let mut text = self.0.borrow_mut();
         for operation in operations {
-            writeln!(text, "{operation:?}").expect("a string takes any text");
+            writeln!(text, "{operation:?}").expect("writing to a String cannot fail");
         }
     }
 
-    /// The whole trace.
     pub fn text(&self) -> String {
         self.0.borrow().clone()
     }

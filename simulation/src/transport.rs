@@ -1,4 +1,4 @@
-//! The simulated network in the shape that a node expects.
+//! The [`Transport`] implementation for the simulated network.
 
 use std::future::Future;
 use std::io;
@@ -12,8 +12,8 @@ use turmoil::net::{TcpListener, TcpStream};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimulatedTcp;
 
-/// A refused connection returns at once under turmoil, and its port is not given back: whoever
-/// retries without a pause runs out of ports while no simulated time passes.
+/// Under turmoil a refused connection fails instantly and leaks its port. Without this delay, a
+/// retry loop would exhaust the ports while no simulated time passes.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
 
 impl Transport for SimulatedTcp {

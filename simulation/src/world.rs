@@ -1,4 +1,4 @@
-//! The machines of a run, seen from outside the simulated network.
+//! Control and inspection of the simulated machines from outside the simulated network.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,48 +21,45 @@ use crate::theme::Shape;
 
 /// The port that clients connect to on every node.
 pub const PORT: u16 = 7000;
-/// The port of the bus on every node.
+/// The cluster bus port of every node.
 pub const BUS_PORT: u16 = 17000;
 
-/// All machines, with nodes or without.
+/// All machines of a run, whether or not their nodes are running.
 pub struct Nodes {
     machines: Vec<Rc<Machine>>,
     seeds: Seeds,
     random: Random,
 }
 
-/// `host:port` of the nodes that clients know, which an operator keeps up to date. All clones are the
-/// same list.
+/// The `host:port` addresses that clients may connect to, maintained by operators. Clones share one
+/// list.
 #[derive(Clone, Debug, Default)]
 pub struct Seeds(Rc<RefCell<Vec<String>>>);
 
 impl Seeds {
-    /// All of them; never none.
+    /// Returns all addresses. The list is never empty.
     pub fn all(&self) -> Vec<String> {
         self.0.borrow().clone()
     }
 
-    /// Whether clients may turn to this node.
     pub fn has(&self, address: &str) -> bool {
         self.0.borrow().iter().any(|known| known == address)
     }
 
-    /// Clients may turn to this node from now on.
     pub fn add(&self, address: String) {
         if !self.has(&address) {
             self.0.borrow_mut().push(address);
         }
     }
 
-    /// Clients must not turn to this node any more.
     pub fn remove(&self, address: &str) {
         self.0.borrow_mut().retain(|known| known != address);
     }
 }
 
 impl Nodes {
-    /// Adds machines with empty nodes to the simulation, and starts them. Clients know those that are
-    /// to form the cluster.
+    /// Adds machines with empty disks to the simulation and starts their nodes. All but the spares
+    /// become seed nodes.
     pub fn start(sim: &mut Sim<'static>, shape: Shape, seed: u64) -> Nodes {
         let mut random = Random::new(seed);
         let (mut machines, seeds) = (Vec::new(), Seeds::default());
@@ -93,42 +90,40 @@ impl Nodes {
         Nodes { machines, seeds, random }
     }
 
-    /// The host names.
+    /// Returns the turmoil host names.
     pub fn names(&self) -> Vec<String> {
         self.machines.iter().map(|machine| machine.name.clone()).collect()
     }
 
-    /// Their addresses, without ports.
     pub fn ips(&self) -> Vec<String> {
         self.machines.iter().map(|machine| machine.ip.clone()).collect()
     }
 
-    /// The nodes that clients know.
     pub fn seeds(&self) -> Seeds {
         self.seeds.clone()
     }
 
-    /// The disk of a machine.
     pub fn disk(&self, at: usize) -> &MemoryDisk {
         &self.machines[at].disk
     }
 
-    /// Makes every `fsync` a lie: for the test that shows that this is noticed.
+    /// Makes every `fsync` a no-op. Used only to test the checkers.
     pub fn ignore_syncs(&self) {
         self.machines.iter().for_each(|machine| machine.disk.ignore_syncs(true));
     }
 
-    /// Has the clock of a machine show another time than it is.
+    /// Sets the offset of a machine's wall clock.
     pub fn set_clock(&self, at: usize, ahead_ms: i64) {
         self.machines[at].clock.ahead_ms.set(ahead_ms);
     }
 
-    /// Has the boot clock of a machine run too fast or too slow from simulated time `now` on.
+    /// Sets the drift of a machine's boot clock, in parts per thousand, from simulated time `now`
+    /// on.
     pub fn set_drift(&self, at: usize, now: Duration, thousandths: i32) {
         self.machines[at].clock.set_drift(now, thousandths);
     }
 
-    /// Restarts a node with another `cluster-node-timeout`. One that is down stays down.
+    /// Restarts a node with a new `cluster-node-timeout`. A stopped node stays stopped.
     pub fn set_timeout(&mut self, sim: &mut Sim<'static>, at: usize, timeout_ms: u64) {
         self.machines[at].timeout_ms.set(timeout_ms);
         if self.machines[at].is_up.get() {
@@ -137,13 +132,14 @@ impl Nodes {
         }
     }
 
-    /// How long the log of a machine takes to be synced; none for a disk that is well.
+    /// Sets the fsync latency of a machine's log; `None` restores a healthy disk.
     pub fn set_sync_time(&self, at: usize, time: Option<Duration>) {
         let ms = time.map_or(0, |time| time.as_millis() as u64);
         self.machines[at].sync_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Changes a byte on the disk of a machine, in a file that was finished long ago.
+    /// Flips a bit in a closed file after undoing any earlier corruption. Returns a description for
+    /// the trace.
     pub fn damage(&self, at: usize, random: &mut Random) -> Option<String> {
         let machine = &self.machines[at];
         self.repair(at);
@@ -153,7 +149,7 @@ impl Nodes {
         Some(told)
     }
 
-    /// Gives the disk back the byte that it had, if its file is there still.
+    /// Undoes the injected corruption if the file still exists.
     pub fn repair(&self, at: usize) {
         let machine = &self.machines[at];
         if let Some(damage) = machine.damage.take() {
@@ -161,7 +157,8 @@ impl Nodes {
         }
     }
 
-    /// If the node refuses its next start, its operator empties the data directory.
+    /// Arranges for the data directory to be wiped, as an operator would do, if the node refuses to
+    /// start.
     pub fn wipe_if_refused(&self, at: usize) {
         self.machines[at].has_lost_files.set(true);
     }
@@ -175,13 +172,13 @@ impl Nodes {
         self.members().filter(|(_, node)| votes(node)).count() == self.machines.len()
     }
 
-    /// The nodes that run.
+    /// Returns the running nodes with their indexes.
     pub fn running(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
         let running = |(at, machine): (usize, &Rc<Machine>)| Some((at, machine.node()?));
         self.machines.iter().enumerate().filter_map(running)
     }
 
-    /// What each node that runs knows of its groups, for whoever wants to know why a run got stuck.
+    /// Returns the Raft status of each running node, for diagnosing a failed run.
     pub fn describe(&self) -> Vec<String> {
         let standing = |(at, node): (usize, Rc<Gateway>)| {
             let shard = node.shard.joined().map(|group| group.status());
@@ -191,7 +188,7 @@ impl Nodes {
         self.running().map(standing).collect()
     }
 
-    /// The nodes that run and are members of the cluster.
+    /// Returns the running nodes that are cluster members.
     fn members(&self) -> impl Iterator<Item = (usize, Rc<Gateway>)> + '_ {
         self.running().filter(|(_, node)| {
             let cluster = node.cluster();
@@ -199,31 +196,31 @@ impl Nodes {
         })
     }
 
-    /// What the member knows of the cluster that knows most.
+    /// Returns the topology with the highest epoch among the running members.
     pub fn topology(&self) -> Option<Rc<Topology>> {
         let known = self.members().map(|(_, node)| node.cluster().topology());
         known.filter(|known| known.cluster_id().is_some()).max_by_key(|known| known.epoch())
     }
 
-    /// The name of a node within the cluster, if it runs and is a member.
+    /// Returns the ID of a node if it is a running member.
     pub fn member_id(&self, at: usize) -> Option<String> {
         let (_, node) = self.members().find(|(member, _)| *member == at)?;
         Some(node.cluster().formation().me().to_string())
     }
 
-    /// The nodes that run and belong to no cluster.
+    /// Returns the running nodes that belong to no cluster.
     pub fn free(&self) -> Vec<usize> {
         let alone = self.running().filter(|(_, node)| node.cluster().formation().is_alone());
         alone.map(|(at, _)| at).collect()
     }
 
-    /// The nodes that lead a shard of the cluster just now.
+    /// Returns the nodes that currently consider themselves shard leaders.
     pub fn leaders(&self) -> Vec<usize> {
         self.members().filter(|(_, node)| node.shard.leads()).map(|(at, _)| at).collect()
     }
 
-    /// The state of every member, once all members of each shard have applied all of the same log, so
-    /// that a state can be told to belong to an index. `None` while one is down or behind.
+    /// Returns the applied index and state digest of every member, or `None` until all members are
+    /// running and the replicas of each shard have fully applied the same log.
     pub fn replicas(&self) -> Option<Vec<Replica>> {
         let topology = self.topology()?;
         let members: Vec<_> = self.members().collect();
@@ -252,15 +249,15 @@ impl Nodes {
         Some(members.iter().map(replica).collect())
     }
 
-    /// Whether no slot is on its way, as far as every member knows.
+    /// Returns whether no running member knows of a slot migration in progress.
     pub fn are_settled(&self) -> bool {
         self.members().all(|(_, node)| node.cluster().topology().migrations().is_empty())
     }
 
-    /// Tells how far the log of each shard has come, and what it says of slots.
+    /// Reports each member's applied index and slot states to the ownership checker.
     ///
     /// # Errors
-    /// See [`Owners::hear`].
+    /// See [`SlotOwnership::observe`].
     pub fn tell_owners(&self, owners: &mut Owners) -> Result<(), String> {
         for (_, node) in self.members() {
             let Some(index) = node.shard.joined().and_then(|group| group.status().applied) else {
@@ -272,17 +269,17 @@ impl Nodes {
         Ok(())
     }
 
-    /// Looks for keys where none may be.
+    /// Checks that no member holds keys of a slot that its shard does not own.
     ///
     /// # Errors
-    /// See [`Owners::check_keys`].
+    /// See [`SlotOwnership::check_keys`].
     pub fn check_keys(&self, owners: &Owners) -> Result<(), String> {
         self.members().try_for_each(|(_, node)| {
             owners.check_keys(&shard_of(&node), &node.shard.engine.borrow())
         })
     }
 
-    /// Cuts the power of one node.
+    /// Simulates a power loss: stops the node and discards unsynced data.
     pub fn crash(&mut self, sim: &mut Sim<'static>, at: usize) {
         let machine = &self.machines[at];
         if machine.is_up.replace(false) {
@@ -291,7 +288,7 @@ impl Nodes {
         machine.disk.crash(self.random.next_u64());
     }
 
-    /// Ends the process of one node.
+    /// Kills the node's process. Unsynced data survives in the page cache.
     pub fn kill(&mut self, sim: &mut Sim<'static>, at: usize) {
         let machine = &self.machines[at];
         if machine.is_up.replace(false) {
@@ -300,7 +297,8 @@ impl Nodes {
         }
     }
 
-    /// Starts a node anew as one of the newest release. False if it is one already.
+    /// Restarts a node with the latest engine version. Returns false if it already has that
+    /// version.
     pub fn upgrade(&mut self, sim: &mut Sim<'static>, at: usize) -> bool {
         let is_old = self.machines[at].release.replace(ENGINE_VERSION) != ENGINE_VERSION;
         if is_old && self.machines[at].is_up.get() {
@@ -310,19 +308,19 @@ impl Nodes {
         is_old
     }
 
-    /// Takes note of nodes that have ended by themselves: which, and why.
+    /// Marks nodes that exited on their own as down, and returns a trace line for each.
     pub fn ended(&mut self, sim: &mut Sim<'static>) -> Vec<String> {
         let mut ended = Vec::new();
         for at in 0..self.machines.len() {
             if let Some(words) = self.machines[at].last_words.take() {
                 self.kill(sim, at);
-                ended.push(format!("{} has ended: {words}", self.machines[at].name));
+                ended.push(format!("{} exited: {words}", self.machines[at].name));
             }
         }
         ended
     }
 
-    /// Has a node take a snapshot of its shard, which otherwise takes more log than a run has.
+    /// Triggers a snapshot. A run is too short to reach the automatic threshold.
     pub fn snapshot(&self, at: usize) {
         self.machines[at].snapshot.notify_one();
     }
@@ -340,7 +338,7 @@ impl Nodes {
     }
 }
 
-/// The id of the shard that a node is in.
+/// Returns the ID of the node's shard.
 fn shard_of(node: &Gateway) -> String {
     node.cluster().formation().shard().id.to_string()
 }

@@ -1,4 +1,5 @@
-//! The simulation itself, tested: it repeats, it passes, and it notices what it is there for.
+//! Tests of the simulation itself: it is deterministic, it passes, and its checkers detect injected
+//! bugs.
 
 use std::process::{Command, Output};
 
@@ -18,7 +19,7 @@ fn a_seed_gives_the_same_trace_in_two_processes() {
     let arguments = ["--seeds", "1", "--from", "4711", "--trace"];
     let (one, other) = (simulate(&arguments), simulate(&arguments));
     assert!(one.status.success(), "{}", String::from_utf8_lossy(&one.stdout));
-    assert!(one.stdout.len() > 10_000, "a trace tells what happened");
+    assert!(one.stdout.len() > 10_000, "the trace is too short");
     assert!(one.stdout == other.stdout, "two processes made different runs of one seed");
 }
 
@@ -31,8 +32,9 @@ fn faults_break_no_invariant() {
     }
 }
 
-/// In the run about members, a leader has to do with a node whose address it does not know yet.
-/// In the unsynced one, it purges what it is sending to a follower that has forgotten entries.
+/// With the `Members` seed, a leader must contact a node whose address it does not know yet. With
+/// the `Unsynced` seed, it purges entries that it is sending to a follower that lost part of its
+/// log.
 #[test]
 fn every_theme_breaks_no_invariant() {
     for (theme, seed) in [
@@ -55,17 +57,17 @@ fn three_shards_live_through_faults_too() {
     assert_eq!(report.violation, None);
 }
 
-/// The seeds are those of the test above, which pass on honest disks. A client misses its write, or a
-/// replica stops that has what the others have forgotten. Either way the run ends badly.
+/// These seeds pass when fsync works. Without it, either an acknowledged write is lost, or a
+/// replica stops because it has entries that the others lost.
 #[test]
 fn a_missing_fsync_is_noticed() {
     let output = simulate(&["--seeds", "4", "--from", "1", "--lying-disks"]);
-    assert!(!output.status.success(), "disks that forget lost nothing that was acknowledged");
+    assert!(!output.status.success(), "no run failed although fsync was disabled");
 }
 
-/// Each of these asks for something that must not be asked for twice. A client that does so all the
-/// same, because it takes "nobody knows" for "no", is found out by what it finds: so faults do hit
-/// requests that are under way, and the checks do notice what came of them.
+/// These workloads use non-idempotent commands, so retrying after an unknown outcome must cause a
+/// violation. This shows that faults hit in-flight requests and that the checkers detect the
+/// duplicates.
 #[test]
 fn clients_that_ask_again_are_noticed() {
     for workload in [Workload::Queues, Workload::Relays, Workload::Groups, Workload::Scripts] {

@@ -1,10 +1,10 @@
-//! `HOST:PORT` as a person types it, IPv6 in brackets.
+//! Parses and formats `HOST:PORT` addresses, with IPv6 hosts in brackets.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Serialize, Serializer};
 
-/// Where a node answers RESP. Never its identity.
+/// A node's RESP address. It does not identify the node; see [`crate::endpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     /// A name or a numeric address, without brackets.
@@ -14,7 +14,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// An address from parts that are already known to be good.
+    /// Creates an address without validating it.
     pub fn new(host: impl Into<String>, port: u16) -> Self {
         Self { host: host.into(), port }
     }
@@ -24,7 +24,7 @@ impl FromStr for Address {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wanted = "write it as HOST:PORT, for example 127.0.0.1:7000 or [::1]:7000";
+        let wanted = "expected HOST:PORT, for example 127.0.0.1:7000 or [::1]:7000";
         let (host, port) = text.rsplit_once(':').ok_or(wanted)?;
         let port = port.parse().ok().filter(|port| *port != 0).ok_or(wanted)?;
         let bracketed = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']'));

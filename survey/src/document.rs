@@ -1,4 +1,4 @@
-//! A survey as JSON, for programs.
+//! The JSON form of a [`ClusterStatus`], for scripts and the dashboard.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use crate::{
     view::{Role, Shard},
 };
 
-/// Keys as their leaders count them: followers hold copies, not more keys.
+/// Sums the key counts of the shard leaders. Followers hold copies of the same keys.
 pub fn leader_keys(survey: &Survey) -> u64 {
     let leaders = survey.answers.iter().filter(|answer| answer.member.role == Role::Leader);
     leaders.filter_map(|answer| Some(answer.report.as_ref().ok()?.key_count)).sum()
@@ -37,7 +37,7 @@ pub fn health(answer: &Answer, survey: &Survey) -> &'static str {
     }
 }
 
-/// All of it.
+/// Builds the JSON document with all shards, nodes, migration jobs and findings.
 pub fn document(survey: &Survey, jobs: &[Job]) -> Value {
     let findings = judge(survey);
     let shards: Vec<Value> =

@@ -1,4 +1,4 @@
-//! A move of slots as the nodes tell of it.
+//! Slot migration jobs, as reported by `CLUSTER MIGRATION STATUS`.
 
 use quoris_resp::Reply;
 use serde::{Serialize, Serializer};
@@ -9,54 +9,47 @@ use crate::{
     view::{SlotRange, slot_count},
 };
 
-/// What a node is asked for all moves that the cluster remembers.
+/// The command that lists all active and recently finished jobs.
 pub const STATUS: [&str; 4] = ["CLUSTER", "MIGRATION", "STATUS", "ALL"];
 
-/// One move, under way or over.
+/// An active or finished slot migration.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Job {
-    /// Its name.
     pub id: String,
-    /// What moves.
     pub slots: Vec<SlotRange>,
-    /// The id of the shard that gives.
+    /// The source shard's ID.
     pub source: String,
-    /// The id of the shard that gets.
+    /// The target shard's ID.
     pub dest: String,
-    /// How far it is.
     pub state: State,
-    /// 1, and one more each time that it had to begin again.
+    /// Starts at 1 and increases each time the transfer restarts.
     pub attempt: u64,
-    /// Keys in the slots.
+    /// The estimated number of keys in the slots.
     pub keys_total: u64,
-    /// Those that have arrived.
+    /// Keys sent so far. A key that changes is counted again.
     pub keys_sent: u64,
-    /// What has arrived.
     pub bytes_sent: u64,
-    /// How fast it arrives.
     pub bytes_per_second: u64,
-    /// By the clock of the cluster.
+    /// Start time in Unix milliseconds, by the cluster's clock.
     pub started_ms: u64,
-    /// 0 while it is under way.
+    /// End time in Unix milliseconds; 0 while the job is active.
     pub ended_ms: u64,
-    /// Why it had to begin again, or ended; empty if nothing went wrong.
+    /// Why the job restarted or ended early; empty if nothing went wrong.
     pub last_error: String,
 }
 
-/// How far a job is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     /// The source serves the slots while their keys are copied.
     Streaming,
-    /// The last keys are on their way, and clients wait for them.
+    /// The last keys are in transit, and clients of the slots are waiting.
     Sealed,
-    /// Somebody has paused it.
     Paused,
     /// The target owns the slots.
     Moved,
-    /// The source has kept them.
+    /// The source keeps the slots.
     Cancelled,
-    /// A word of a later release.
+    /// A state that only a newer release knows.
     Other(String),
 }
 
@@ -72,7 +65,7 @@ impl State {
         }
     }
 
-    /// The word for it.
+    /// Returns the state's name in the protocol.
     pub fn name(&self) -> &str {
         match self {
             Self::Streaming => "streaming",
@@ -92,21 +85,21 @@ impl Serialize for State {
 }
 
 impl Job {
-    /// Whether nothing more will happen.
+    /// Whether the job is in a final state.
     pub fn has_ended(&self) -> bool {
         matches!(self.state, State::Moved | State::Cancelled)
     }
 
-    /// How much of it is done, from 0 to 1.
+    /// Returns the progress, from 0 to 1.
     pub fn part(&self) -> f64 {
         match self.state {
             State::Moved => 1.0,
-            // Keys that change are sent again, so that more may be sent than there are.
+            // Changed keys are resent, so `keys_sent` can exceed `keys_total`.
             _ => (self.keys_sent as f64 / self.keys_total.max(1) as f64).min(0.99),
         }
     }
 
-    /// Seconds until all keys have arrived, if they go on arriving as they do.
+    /// Estimates the remaining time at the current transfer rate.
     pub fn seconds_left(&self) -> Option<u64> {
         let missing = self.keys_total.saturating_sub(self.keys_sent) as f64;
         let size = self.bytes_sent as f64 / self.keys_sent as f64;
@@ -135,24 +128,25 @@ impl Job {
     }
 }
 
-/// How many slots some jobs move.
+/// Counts the slots of all `jobs`.
 pub fn slots_of<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> usize {
     jobs.into_iter().map(|job| slot_count(&job.slots)).sum()
 }
 
-/// The answer to `CLUSTER MIGRATION STATUS ALL`.
+/// Parses the reply to `CLUSTER MIGRATION STATUS ALL`.
 ///
 /// # Errors
-/// If it is none.
+/// Returns an error if a job lacks a required field or has invalid slots.
 pub fn read(reply: &Reply) -> Result<Vec<Job>, Unreadable> {
     let jobs: Option<Vec<Job>> = reply.items().iter().map(Job::read).collect();
     jobs.ok_or_else(|| {
-        let text = "the nodes' answer to CLUSTER MIGRATION STATUS cannot be read; are they of this release?";
+        let text = "cannot parse the reply to CLUSTER MIGRATION STATUS; check that the nodes run the \
+         same release";
         Unreadable(text.to_owned())
     })
 }
 
-/// `0-100 200-300 7`.
+/// Parses slot ranges such as `0-100 200-300 7`.
 fn read_slots(text: &str) -> Option<Vec<SlotRange>> {
     let range = |word: &str| {
         let (first, last) = word.split_once('-').unwrap_or((word, word));
@@ -164,11 +158,11 @@ fn read_slots(text: &str) -> Option<Vec<SlotRange>> {
 
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture {
-    //! Jobs for the tests of what reads them.
+    //! Sample jobs for tests.
 
     use super::{Job, State};
 
-    /// Half done, between two shards with these ids.
+    /// Returns a half-finished job between the given shards.
     pub fn job(id: &str, source: &str, dest: &str) -> Job {
         Job {
             id: id.into(),

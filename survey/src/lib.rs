@@ -1,9 +1,9 @@
-//! What the nodes of a cluster have told a client, put together: how the cluster is, what is wrong with it
-//! and what mends that. `cluster-cli` and the dashboard both say it from here.
+//! Evaluates cluster health from the nodes' replies, and reports each problem with a suggested fix.
+//! Shared by `cluster-cli` and the dashboard.
 //!
-//! Whoever asks the nodes sends [`COMMANDS`] to each and makes a [`Report`](survey::Report) of the replies;
-//! a [`Survey`](survey::Survey) is made of these, and [`findings`] judge it. Nothing here connects to
-//! anything.
+//! The caller sends [`COMMANDS`] to each node and parses the replies into a
+//! [`NodeReport`](status::NodeReport). The reports make up a
+//! [`ClusterStatus`](status::ClusterStatus), which [`findings`] evaluates. This crate does no I/O.
 
 pub mod address;
 pub mod document;
@@ -28,7 +28,7 @@ pub const COMMANDS: [&[&str]; 5] = [
     &["CLUSTER", "HEALTH"],
 ];
 
-/// A reply that makes no sense, told in a line.
+/// A one-line description of a reply that could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable(String);
 

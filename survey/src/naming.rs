@@ -1,18 +1,18 @@
-//! How shards and nodes are named to a person.
+//! Short names for shards and nodes in human-readable output.
 //!
-//! A shard has a letter, by its place in the topology: short enough for a map,
-//! and it stays while slots move. It changes when an older shard is removed, so
-//! scripts name a shard by one of its nodes or by its id.
+//! A shard is named by a letter, from its position in the topology. The letter fits into a slot map
+//! and is unaffected by slot migration. It changes when an older shard is removed, so scripts
+//! should identify a shard by its ID or by one of its nodes.
 
-/// As many digits of an id as tell shards apart at a glance.
+/// The number of hex digits in an abbreviated ID.
 const SHORT_ID: usize = 8;
 
-/// The letter of the shard at this place: `A` to `Z`, `a` to `z`, then `#`.
+/// Returns the letter of the shard at `index`: `A` to `Z`, `a` to `z`, then `#`.
 pub fn letter(place: usize) -> char {
     ('A'..='Z').chain('a'..='z').nth(place).unwrap_or('#')
 }
 
-/// The first digits of an id.
+/// Abbreviates an ID to its first eight digits.
 pub fn short(id: &str) -> &str {
     id.get(..SHORT_ID).unwrap_or(id)
 }

@@ -1,13 +1,13 @@
-//! Reading replies by what is in them, whichever protocol they came by.
+//! Accessors for replies that work with both RESP2 and RESP3.
 
 use quoris_resp::Reply;
 
-/// Text, lists, and maps, which RESP2 writes as lists of keys and values in turn.
+/// Reads strings, arrays and maps. RESP2 encodes a map as an array of alternating keys and values.
 pub trait Read {
-    /// The text of a string, the digits of an integer.
+    /// Returns a string reply as text, or an integer reply in decimal.
     fn text(&self) -> Option<String>;
 
-    /// The elements of an array, none for anything else.
+    /// Returns the elements of an array, or an empty slice for any other reply.
     fn items(&self) -> &[Reply];
 
     /// The value of `name` in a map.

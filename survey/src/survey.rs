@@ -1,7 +1,7 @@
-//! What every node of a cluster has said of itself and of the others.
+//! The combined status of a cluster, built from what each node reports.
 //!
-//! A node that does not answer is a finding, not a failure: this exists for the days on which something is
-//! down.
+//! An unreachable node is a finding, not an error, because diagnostics must work while parts of the
+//! cluster are down.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -20,18 +20,18 @@ use crate::{
 /// The `name:value` lines of a reply, by name.
 pub type Fields = BTreeMap<String, String>;
 
-/// What a node said about itself.
+/// One node's replies to [`COMMANDS`](crate::COMMANDS), parsed.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// 40 hex digits.
     pub id: String,
-    /// The release it runs.
+    /// The Quoris release that the node runs.
     pub version: String,
-    /// Keys over all its databases.
+    /// The number of keys in all databases.
     pub key_count: u64,
-    /// Bytes, as the node accounts for them.
+    /// `used_memory` from `INFO`.
     pub memory_bytes: u64,
-    /// How it sees the cluster.
+    /// The topology as this node sees it.
     pub view: View,
     /// `CLUSTER INFO`, field by field.
     pub info: Fields,
@@ -39,16 +39,17 @@ pub struct Report {
     pub general: Fields,
     /// `CLUSTER HEALTH`, or why the node did not provide it.
     pub health: Result<NodeHealth, String>,
-    /// When it was asked for its time.
+    /// When the commands were sent, for comparing clocks.
     pub asked: Instant,
 }
 
 impl Report {
-    /// Reads the replies to [`COMMANDS`](crate::COMMANDS), which were sent at `asked` to the node at
-    /// `address`.
+    /// Parses the replies to [`COMMANDS`](crate::COMMANDS), which were sent at `requested_at` to
+    /// the node at `address`.
     ///
     /// # Errors
-    /// The first error of the node among them, or what cannot be read.
+    /// Returns the first error reply, or an error if a reply is missing or malformed. A failure of
+    /// `CLUSTER HEALTH` is stored in the report instead.
     pub fn read(
         replies: &[Reply],
         address: &Address,
@@ -56,7 +57,7 @@ impl Report {
         asked: Instant,
     ) -> Result<Self, Unreadable> {
         let [id, shards, info, general, health] = replies else {
-            return Err(Unreadable(format!("{address} has not answered everything")));
+            return Err(Unreadable(format!("{address} did not reply to every command")));
         };
         if let Some(error) = [id, shards, info, general].into_iter().find_map(Reply::as_error) {
             return Err(Unreadable(error.to_owned()));
@@ -86,7 +87,7 @@ impl Report {
         Identity::new(&self.general, self.id.clone())
     }
 
-    /// The node's own line in its own view.
+    /// Returns the node's entry in its own view.
     pub fn own_entry(&self) -> Option<&Member> {
         self.view.members().find(|member| member.id == self.id)
     }
@@ -96,7 +97,7 @@ impl Report {
         number(&self.info, "cluster_current_epoch").unwrap_or(0)
     }
 
-    /// What its clock showed at `moment`, in microseconds.
+    /// Estimates the node's wall clock at `moment`, in Unix microseconds.
     pub fn time_at(&self, moment: Instant) -> Option<i64> {
         let told: u64 = number(&self.general, "server_time_usec")?;
         let since = self.asked.duration_since(moment).as_micros() as i64;
@@ -104,36 +105,36 @@ impl Report {
     }
 }
 
-/// A node of the cluster and what came of asking it.
+/// A cluster member and the result of querying it.
 #[derive(Debug)]
 pub struct Answer {
-    /// Its line in the view of the node that was asked first.
+    /// The node's entry in [`ClusterStatus::view`].
     pub member: Member,
     /// Its report, or why there is none.
     pub report: Result<Report, String>,
 }
 
-/// Everything that could be learnt about a cluster in one go.
+/// The status of all nodes of a cluster, collected in one pass.
 #[derive(Debug)]
 pub struct Survey {
-    /// The view that the answers are ordered by: the one with the highest epoch
-    /// among the nodes that answered. Its leaders are those of the live Raft state.
+    /// The view with the highest epoch among the nodes that responded. Its leaders are taken from
+    /// the live Raft state.
     pub view: View,
-    /// One for each member of the view.
+    /// One entry per member of `view`, in the same order.
     pub answers: Vec<Answer>,
 }
 
 impl Survey {
-    /// What follows from some reports, by the ids of their nodes. The view of `first`, which has
-    /// answered, counts unless another node has seen more: one that lags behind must not decide
-    /// what is shown.
+    /// Combines reports, keyed by node ID. Uses the view of `first` unless another node has a
+    /// higher epoch, so that a lagging node does not determine the result. Panics if `first` has no
+    /// report.
     pub fn of(first: &str, mut reports: BTreeMap<String, Result<Report, String>>) -> Self {
         let heard = || reports.values().filter_map(|outcome| outcome.as_ref().ok());
-        let first = heard().find(|report| report.id == first).expect("it has answered");
+        let first = heard().find(|report| report.id == first).expect("the first node has a report");
         let newest = heard()
             .fold(first, |best, report| if report.epoch() > best.epoch() { report } else { best });
         let view = newest.view.clone();
-        let unheard = || Err("not asked: it joined while the others were being asked".into());
+        let unheard = || Err("not queried: the node joined while the status was being collected".into());
         let answers = view
             .members()
             .map(|member| Answer {
@@ -178,23 +179,22 @@ impl Survey {
         shard.is_some_and(|shard| Group::shard(self, shard).replicates_to(id))
     }
 
-    /// The answer of one member.
     pub fn answer(&self, id: &str) -> Option<&Answer> {
         self.answers.iter().find(|answer| answer.member.id == id)
     }
 
-    /// The reports of the nodes that answered.
+    /// Iterates over the reports of the nodes that responded.
     pub fn reports(&self) -> impl Iterator<Item = &Report> {
         self.answers.iter().filter_map(|answer| answer.report.as_ref().ok())
     }
 
-    /// The report of one member, if it answered.
+    /// Returns a member's report, if it responded.
     pub fn report(&self, id: &str) -> Option<&Report> {
         self.answer(id)?.report.as_ref().ok()
     }
 
-    /// How many entries of its shard's log a follower has not applied yet: as its leader knows it
-    /// or, while that does not, as both tell of themselves.
+    /// Returns a follower's replication lag in log entries. Uses the leader's replication offsets
+    /// if available, and otherwise the offsets that both nodes report for themselves.
     pub fn lag(&self, follower: &Member) -> Option<u64> {
         let leader = self.view.shards[self.view.home_of(&follower.id)?].leader()?;
         if leader.id == follower.id {
@@ -224,7 +224,8 @@ impl Survey {
     }
 }
 
-/// `slave0:ip=127.0.0.1,port=7002,state=online,offset=12,lag=0`: the offset of whoever is there.
+/// Finds a follower's offset in `INFO` lines such as
+/// `slave0:ip=127.0.0.1,port=7002,state=online,offset=12,lag=0`.
 fn offset_of(leader: &Fields, follower: &Address) -> Option<u64> {
     let followers = leader.iter().filter(|(name, _)| name.starts_with("slave"));
     followers.map(|(_, line)| line).find_map(|line| {
@@ -238,14 +239,14 @@ fn offset_of(leader: &Fields, follower: &Address) -> Option<u64> {
     })
 }
 
-/// `name:value` lines, as `INFO` and `CLUSTER INFO` write them.
+/// Parses the `name:value` lines of an `INFO` or `CLUSTER INFO` reply.
 pub fn fields(reply: &Reply) -> Fields {
     let text = reply.text().unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.split_once(':'));
     pairs.map(|(name, value)| (name.into(), value.trim_end().into())).collect()
 }
 
-/// The number that a field holds.
+/// Parses a numeric field.
 pub fn number<N: FromStr>(fields: &Fields, name: &str) -> Option<N> {
     fields.get(name)?.parse().ok()
 }
@@ -264,7 +265,7 @@ pub fn key_count(info: &Fields) -> u64 {
 
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture {
-    //! A cluster of two shards of three nodes, for the tests of what reads surveys.
+    //! A sample cluster with two shards of three nodes, for tests.
 
     use super::{Address, Answer, Fields, Instant, Member, Report, Survey, View};
     use crate::{
@@ -272,7 +273,8 @@ pub mod fixture {
         view::{Role, Shard},
     };
 
-    /// Ports 7000 to 7005, the first of each shard leads.
+    /// Returns a healthy view with ports 7000 to 7005. The first member of each shard is its
+    /// leader.
     pub fn whole() -> View {
         let member = |port: u16, role| Member {
             id: format!("{port:040}"),
@@ -295,7 +297,8 @@ pub mod fixture {
         View { shards: vec![shard((0, 8191), 7000), shard((8192, 16383), 7003)] }
     }
 
-    /// What `me` reports of a group whose leader, if it has one, replicates to all running members.
+    /// Returns the report of `me` for a group whose leader, if any, replicates to all running
+    /// members.
     fn group(me: &Member, voters: &Shard, members: &[&Member]) -> GroupHealth {
         let ids = |members: &[&Member]| members.iter().map(|it| it.id.clone()).collect::<Vec<_>>();
         let running = |members| -> Vec<String> {
@@ -326,8 +329,7 @@ pub mod fixture {
         }
     }
 
-    /// What asking the nodes of this view gave; those whose id starts with
-    /// `silent` did not answer.
+    /// Builds the status for `view`. Nodes whose ID starts with `silent` are unreachable.
     pub fn survey(view: View) -> Survey {
         let report = |member: &Member| Report {
             id: member.id.clone(),

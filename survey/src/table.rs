@@ -1,6 +1,7 @@
-//! Plain-text tables: columns as wide as their widest cell, two spaces between.
+//! Plain-text formatting of tables, paragraphs, counts and sizes.
 
-/// Lays rows out under a heading; columns named in `right` are aligned right.
+/// Formats rows under a heading, with two spaces between columns. Columns whose index is in `right`
+/// are right-aligned.
 pub fn layout(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());
@@ -21,7 +22,7 @@ pub fn layout(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> String
     std::iter::once(line(heading.to_vec())).chain(body).collect()
 }
 
-/// Lines of at most `width` characters, broken between words, each after `indent`.
+/// Word-wraps `text` to `width` characters and prefixes each line with `indent`.
 pub fn wrapped(text: &str, width: usize, indent: &str) -> String {
     let mut lines = String::new();
     let mut line = indent.to_owned();
@@ -39,13 +40,13 @@ pub fn wrapped(text: &str, width: usize, indent: &str) -> String {
     lines + &line + "\n"
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a count with its noun: `1 key`, `2 keys`.
 pub fn counted(count: u64, thing: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{} {thing}{plural}", grouped(count))
 }
 
-/// `1234567` as `1,234,567`.
+/// Formats `1234567` as `1,234,567`.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -58,7 +59,7 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// Bytes with a unit that keeps the number short: `1.5 MiB`.
+/// Formats a size in binary units, such as `1.5 MiB`.
 pub fn bytes(count: u64) -> String {
     let mut value = count as f64;
     let mut units = ["B", "KiB", "MiB", "GiB", "TiB"].iter();

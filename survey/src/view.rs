@@ -1,4 +1,4 @@
-//! How one node sees the cluster: its answer to `CLUSTER SHARDS`, as types.
+//! One node's view of the cluster: its parsed reply to `CLUSTER SHARDS`.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +12,20 @@ use crate::{
     reply::Read,
 };
 
-/// As an index.
+/// The number of hash slots, as a `usize` for indexing.
 pub const SLOT_COUNT: usize = quoris_topology::SLOT_COUNT as usize;
 
-/// The first and the last of some slots in a row.
+/// An inclusive range of slots.
 pub type SlotRange = (u16, u16);
 
-/// Which shard owns each slot, by its place in the view.
+/// The owner of each slot, as an index into [`View::shards`].
 pub type Owners = Vec<Option<usize>>;
 
-/// A node's part in its shard, as the answering node sees it.
+/// A node's role in its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// It takes the shard's commands.
     Leader,
-    /// It applies the leader's log.
     Follower,
 }
 
@@ -44,9 +42,8 @@ pub struct Member {
     pub address: Address,
     /// `cluster-zone`; empty if it is not set.
     pub zone: String,
-    /// Leader or follower.
     pub role: Role,
-    /// How far its log is applied, in the unit that the node reports.
+    /// The replication offset, in the unit that the node reports.
     pub offset: i64,
 }
 
@@ -56,48 +53,47 @@ impl Member {
         Identity { cluster: self.cluster.clone(), shard: self.shard.clone(), node: self.id.clone() }
     }
 
-    /// Its address, for connections that are refused if another node answers there.
+    /// Returns an endpoint that rejects the connection if a different node answers at the address.
     pub fn endpoint(&self) -> Endpoint {
         Endpoint::member(self.address.clone(), self.identity())
     }
 }
 
-/// One shard: what it owns and who serves it.
+/// A shard's slots and members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shard {
-    /// 40 hex digits; empty if the answering node is of a release that does not tell.
+    /// 40 hex digits; empty if the reporting server does not provide shard IDs.
     pub id: String,
-    /// Ascending.
+    /// Sorted by slot.
     pub slots: Vec<SlotRange>,
-    /// Its nodes, by address.
+    /// Sorted by address.
     pub members: Vec<Member>,
 }
 
 impl Shard {
-    /// The member that leads, if the answering node knows one.
+    /// Returns the leader, if one is known.
     pub fn leader(&self) -> Option<&Member> {
         self.members.iter().find(|member| member.role == Role::Leader)
     }
 
-    /// How many slots it owns.
     pub fn slot_count(&self) -> usize {
         slot_count(&self.slots)
     }
 }
 
-/// The whole cluster in the eyes of one node.
+/// The cluster topology as one node reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// In the order in which they joined, so that a shard keeps its letter while slots move.
+    /// In join order, so that a shard keeps its letter when slots migrate.
     pub shards: Vec<Shard>,
 }
 
 impl View {
-    /// Reads a reply to `CLUSTER SHARDS` from a node of the cluster with ID `cluster`. A node that announces no address of
-    /// its own is reached where it answered, and one with two ports `by_tls` or not.
+    /// Parses a `CLUSTER SHARDS` reply from a node of the cluster with ID `cluster`. A node that
+    /// announces no host gets the host of `source`. `tls` selects the port of nodes that have both.
     ///
     /// # Errors
-    /// If it is none.
+    /// Returns an error if the reply is malformed.
     pub fn read(
         reply: &Reply,
         cluster: &str,
@@ -111,19 +107,17 @@ impl View {
             .collect();
         let shards = shards.ok_or_else(|| {
             Unreadable(format!(
-                "{answered_at} gave an answer to CLUSTER SHARDS that cannot be read; \
-                 is it a Quoris node of this release?"
+                "cannot parse the reply of {answered_at} to CLUSTER SHARDS; check that it is \
+                 a Quoris node of this release"
             ))
         })?;
         Ok(Self { shards })
     }
 
-    /// Every node of every shard.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.shards.iter().flat_map(|shard| &shard.members)
     }
 
-    /// Who owns what.
     pub fn owners(&self) -> Owners {
         let mut owners = vec![None; SLOT_COUNT];
         for (place, shard) in self.shards.iter().enumerate() {
@@ -140,13 +134,13 @@ impl View {
         to_ranges((0..SLOT_COUNT).filter(|slot| owners[*slot].is_none()).map(|slot| slot as u16))
     }
 
-    /// The place of the shard that a node belongs to.
+    /// Returns the index of the shard that a node belongs to.
     pub fn home_of(&self, id: &str) -> Option<usize> {
         self.shards.iter().position(|shard| shard.members.iter().any(|member| member.id == id))
     }
 
-    /// What two nodes must agree on: who owns which slots, who is in which
-    /// shard, who leads it if `other` has a leader for it. Offsets and addresses may differ for a moment.
+    /// Compares slot ownership, shard membership and, where `other` has one, the leader. Offsets
+    /// and addresses are ignored, because they can differ briefly.
     pub fn agrees_with(&self, other: &Self) -> bool {
         let leaderless = other.shards.iter().filter(|shard| shard.leader().is_none());
         let leaderless: Vec<&str> = leaderless.map(|shard| shard.id.as_str()).collect();
@@ -163,7 +157,7 @@ impl View {
     }
 }
 
-/// The ranges that cover exactly these slots, which ascend.
+/// Merges ascending slots into ranges.
 pub fn to_ranges(slots: impl IntoIterator<Item = u16>) -> Vec<SlotRange> {
     let mut ranges: Vec<SlotRange> = Vec::new();
     for slot in slots {
@@ -175,12 +169,11 @@ pub fn to_ranges(slots: impl IntoIterator<Item = u16>) -> Vec<SlotRange> {
     ranges
 }
 
-/// How many slots some ranges have.
 pub fn slot_count(ranges: &[SlotRange]) -> usize {
     ranges.iter().map(|(first, last)| usize::from(last - first) + 1).sum()
 }
 
-/// `0-5460 10000-10000` as a person reads it: `0-5460, 10000`.
+/// Formats ranges for display, such as `0-5460, 10000`.
 pub fn slot_ranges(ranges: &[SlotRange]) -> String {
     if ranges.is_empty() {
         return "none".into();

@@ -94,7 +94,7 @@ await page.goto(`${url}#/overview`);
 const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 console.log("ready");
 await lines.next();
-await page.getByRole("main").getByText("does not answer").first().waitFor();
+await page.getByRole("main").getByText("is unreachable").first().waitFor();
 await check(page, "with a node lost");
 console.log("told");
 await lines.next();

@@ -1,4 +1,4 @@
-//! Where the programs under test are.
+//! Locates, and if necessary builds, the binaries under test.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,18 +9,18 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is one level down").to_owned()
 }
 
-/// The node.
+/// Returns the path of `quoris-node`.
 pub fn node() -> PathBuf {
     directory().join("quoris-node")
 }
 
-/// The command-line tool.
+/// Returns the path of `cluster-cli`.
 pub fn cli() -> PathBuf {
     directory().join("cluster-cli")
 }
 
-/// `QUORIS_BIN_DIR`, relative to the root, or the debug build, which is made if it is out of date:
-/// cargo does not build another package's programs for a test.
+/// Returns `QUORIS_BIN_DIR` (relative to the repository root) if it is set. Otherwise builds the
+/// debug binaries, because Cargo does not build another package's binaries for a test.
 fn directory() -> &'static Path {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| {
@@ -41,7 +41,7 @@ fn directory() -> &'static Path {
             .arg("--bins")
             .status()
             .expect("cargo runs these tests, so it can be run");
-        assert!(status.success(), "the programs under test do not build");
+        assert!(status.success(), "failed to build the binaries under test");
         let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
         root().join(target).join("debug")
     })

@@ -1,14 +1,14 @@
-//! Certificates for tests of TLS, made on the spot.
+//! Generates certificates for TLS tests.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair,
     date_time_ymd,
 };
 
-/// Somebody who vouches for others.
+/// A self-signed certificate authority.
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
-/// A certificate and its private key, as they stand in files.
+/// A certificate and its private key, PEM-encoded.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// For `tls-cert-file`.
@@ -18,10 +18,10 @@ pub struct Identity {
 }
 
 impl Authority {
-    /// A new one, whom nobody trusts yet.
+    /// Creates a CA with the given common name.
     ///
     /// # Panics
-    /// If there is no randomness to be had, as everything here.
+    /// Panics if key generation fails, as do the other methods.
     pub fn new(name: &str) -> Authority {
         let mut params = of(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -34,12 +34,12 @@ impl Authority {
         self.0.pem()
     }
 
-    /// Vouches for somebody on this machine.
+    /// Issues a certificate for `localhost` and 127.0.0.1 with the given common name.
     pub fn issue(&self, name: &str) -> Identity {
         self.sign(&of(name))
     }
 
-    /// The same, for long ago.
+    /// Like [`Self::issue`], but the certificate expired in 2020.
     pub fn issue_expired(&self, name: &str) -> Identity {
         let mut params = of(name);
         params.not_after = date_time_ymd(2020, 1, 31);

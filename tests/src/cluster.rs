@@ -1,4 +1,4 @@
-//! Several nodes that form a cluster.
+//! A cluster of node processes.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -10,22 +10,22 @@ use crate::node::Node;
 use crate::wire::{Wire, ask, text};
 use crate::{binaries, wait};
 
-/// A cluster, formed by `cluster-cli create`.
+/// A cluster bootstrapped with `cluster-cli create`.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Its nodes, in the order in which they were named to `create`.
+    /// The nodes, in the order in which they were passed to `create`.
     pub nodes: Vec<Node>,
     shards: usize,
 }
 
 impl Cluster {
-    /// Starts the nodes and forms the cluster.
+    /// Starts the nodes and bootstraps the cluster.
     pub fn start(shards: usize, nodes_per_shard: usize, arguments: &[&str]) -> Cluster {
         let nodes = (0..shards * nodes_per_shard).map(|_| Node::start(arguments)).collect();
         Cluster::form(shards, nodes)
     }
 
-    /// Forms a cluster of nodes that have been started and are empty.
+    /// Bootstraps a cluster from running, empty nodes.
     pub fn form(shards: usize, nodes: Vec<Node>) -> Cluster {
         let nodes_per_shard = nodes.len() / shards;
         let cluster = Cluster { nodes, shards };
@@ -38,34 +38,34 @@ impl Cluster {
         cluster
     }
 
-    /// Nodes that are a cluster already. One that has never been formed is one by itself.
+    /// Wraps nodes that already form a cluster. A single standalone node counts as one.
     pub fn of(shards: usize, nodes: Vec<Node>) -> Cluster {
         Cluster { nodes, shards }
     }
 
-    /// Has an empty node join, as `CLUSTER INVITE` understands `place`, and waits until it is a full
-    /// member.
+    /// Adds an empty node and waits until it is a full member. `placement` holds the trailing
+    /// arguments of `CLUSTER INVITE`.
     pub fn join(&mut self, node: Node, place: &str) {
         self.invite(node, place);
         self.wait_until_whole();
     }
 
-    /// Has an empty node join, and does not wait.
+    /// Like [`Self::join`], without waiting.
     pub fn invite(&mut self, node: Node, place: &str) {
         self.invite_at("127.0.0.1", node, place);
     }
 
-    /// The same; the others are told that it is at this host.
+    /// Like [`Self::invite`], announcing the node at `host`.
     pub fn invite_at(&mut self, host: &str, node: Node, place: &str) {
-        let id = text(&ask(node.address(), "CLUSTER MYID").expect("it answers"));
+        let id = text(&ask(node.address(), "CLUSTER MYID").expect("a reply"));
         let (port, bus_port) = (node.address().port(), node.bus_port());
         let invite = format!("CLUSTER INVITE {id} {host} {port} {bus_port} {place}");
         let inviter = self.nodes.iter().find(|node| node.pid().is_some());
         let inviter = inviter.expect("one of them runs").address();
-        let invitation = ask(inviter, invite.trim_end()).expect("it answers");
+        let invitation = ask(inviter, invite.trim_end()).expect("a reply");
         assert_eq!(invitation.as_error(), None);
-        let mut wire = Wire::connect(node.address()).expect("it listens");
-        let taken = wire.call(&["CLUSTER", "FORM", &text(&invitation)]).expect("it answers");
+        let mut wire = Wire::connect(node.address()).expect("connect");
+        let taken = wire.call(&["CLUSTER", "FORM", &text(&invitation)]).expect("a reply");
         assert_eq!(text(&taken), "OK");
         self.shards += usize::from(place.contains("NEWSHARD"));
         self.nodes.push(node);
@@ -74,7 +74,7 @@ impl Cluster {
     /// Removes a node, by sending `CLUSTER FORGET` to another one.
     ///
     /// # Errors
-    /// Why it stays.
+    /// Returns the error reply or I/O error if the node was not removed.
     pub fn forget(&mut self, at: usize) -> Result<Node, String> {
         let id = std::fs::read_to_string(self.nodes[at].data().join("node.id"));
         let id = id.expect("every node has an identity");
@@ -88,16 +88,16 @@ impl Cluster {
         }
     }
 
-    /// Where its nodes listen.
+    /// Returns the client addresses of the nodes.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(Node::address).collect()
     }
 
-    /// Waits until every running node says that the cluster is fine, and every shard has a leader
-    /// that every other node follows or redirects to.
+    /// Waits until every running node reports `cluster_state:ok`, every shard has a leader, and all
+    /// running nodes agree on the leaders.
     pub fn wait_until_whole(&self) {
         for node in self.nodes.iter().filter(|node| node.pid().is_some()) {
-            wait::until("the cluster is fine", || {
+            wait::until("cluster_state is ok", || {
                 let info = text(&ask(node.address(), "CLUSTER INFO").ok()?);
                 info.contains("cluster_state:ok").then_some(())
             });
@@ -105,11 +105,11 @@ impl Cluster {
         wait::until("every shard has a leader", || {
             (self.leaders().len() == self.shards).then_some(())
         });
-        wait::until("all nodes have heard of them", || self.is_known_to_all().then_some(()));
+        wait::until("all nodes agree on the leaders", || self.is_known_to_all().then_some(()));
     }
 
-    /// Whether all running nodes tell the same: who leads, and that the other running nodes are
-    /// well.
+    /// Returns whether every running node reports the actual leaders and exactly the running nodes,
+    /// with none loading.
     fn is_known_to_all(&self) -> bool {
         let mut leaders: Vec<_> = self.leaders().iter().map(|at| self.port(*at)).collect();
         let mut running: Vec<_> = (0..self.nodes.len())
@@ -137,7 +137,7 @@ impl Cluster {
         self.nodes[node].address().port().into()
     }
 
-    /// The nodes that lead a shard just now, by index.
+    /// Returns the indexes of the current shard leaders.
     pub fn leaders(&self) -> Vec<usize> {
         let leads = |node: &Node| {
             let role = ask(node.address(), "ROLE").ok();
@@ -146,16 +146,16 @@ impl Cluster {
         (0..self.nodes.len()).filter(|at| leads(&self.nodes[*at])).collect()
     }
 
-    /// The node that leads the shard of `key`: the one that answers for it.
+    /// Waits until a node serves `key` and returns its index.
     pub fn leader_of(&self, key: &str) -> usize {
-        wait::until("somebody leads the key's shard", || {
+        wait::until("the key's shard has a leader", || {
             (0..self.nodes.len()).find(|at| {
                 let reply = ask(self.nodes[*at].address(), &format!("GET {key}"));
                 matches!(reply, Ok(Reply::Null | Reply::Bulk(_)))
             })
         })
     }
-    /// The nodes of the shard of `key`, as its leader lists them: the leader first.
+    /// Returns the members of the shard of `key` according to its leader, leader first.
     pub fn members_of(&self, key: &str) -> Vec<usize> {
         let leader = self.nodes[self.leader_of(key)].address();
         let slot = ask(leader, &format!("CLUSTER KEYSLOT {key}")).expect("a leader answers");
@@ -176,8 +176,8 @@ impl Cluster {
     }
 }
 
-/// `CLUSTER SLOTS`: ranges of slots with the ports of their nodes, the leader's first. Nothing if
-/// the node does not answer.
+/// Parses `CLUSTER SLOTS` into slot ranges with their nodes' ports, leader first. Returns an empty
+/// list if the node is unreachable.
 fn ranges(node: SocketAddr) -> Vec<(RangeInclusive<i64>, Vec<i64>)> {
     let number = |reply: &Reply| reply.as_integer().expect("slots and ports are numbers");
     let port = |member: &Reply| number(&member.as_slice().expect("it has address and port")[1]);

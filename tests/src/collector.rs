@@ -1,4 +1,4 @@
-//! A collector of OpenTelemetry that keeps what it is sent.
+//! A fake OpenTelemetry collector that records the OTLP/HTTP JSON requests it receives.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 
-/// It listens until the test ends.
+/// A collector that listens until the test process exits.
 #[derive(Debug)]
 pub struct Collector {
     port: u16,
@@ -14,38 +14,38 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Starts one on a free port.
+    /// Starts a collector on a free port.
     ///
     /// # Panics
-    /// If there is none.
+    /// Panics if no port is free.
     pub fn start() -> Collector {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let port = listener.local_addr().expect("it is bound").port();
+        let port = listener.local_addr().expect("a bound socket").port();
         let taken = Arc::<Mutex<Vec<_>>>::default();
         let keep = Arc::clone(&taken);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                // A node that was stopped may break off.
+                // A stopping node may abort its request.
                 if let Ok(request) = take(stream) {
-                    keep.lock().expect("nobody panics with it").push(request);
+                    keep.lock().expect("lock not poisoned").push(request);
                 }
             }
         });
         Collector { port, taken }
     }
 
-    /// What nodes call `otlp-endpoint`.
+    /// Returns the value for `otlp-endpoint`.
     pub fn endpoint(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// All items that were sent to a path so far, such as the `spans` in the `scopeSpans` of the
-    /// `resourceSpans` of `/v1/traces`.
+    /// Returns all items posted to `path` so far. The three keys locate them in the request body,
+    /// for example `resourceSpans`, `scopeSpans` and `spans` for `/v1/traces`.
     ///
     /// # Panics
-    /// If what was sent has another form.
+    /// Panics if a request has a different structure.
     pub fn items(&self, path: &str, [by, within, what]: [&str; 3]) -> Vec<Value> {
-        let taken = self.taken.lock().expect("nobody panics with it");
+        let taken = self.taken.lock().expect("lock not poisoned");
         let sent = taken.iter().filter(|(to, _)| to == path);
         let items = sent.flat_map(|(_, sent)| {
             let items = &sent[by][0][within][0][what];
@@ -55,7 +55,7 @@ impl Collector {
     }
 }
 
-/// Reads a request and answers it.
+/// Reads one request, replies with 200, and returns the path and body.
 fn take(stream: TcpStream) -> io::Result<(String, Value)> {
     let mut reader = BufReader::new(stream);
     let (mut head, mut len) = (String::new(), 0);

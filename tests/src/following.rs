@@ -1,4 +1,5 @@
-//! What a server has to get right that follows a shard, and whether it has.
+//! Write workloads for testing replication to Redis replicas, and a keyspace dump for comparing
+//! both sides.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,7 +8,8 @@ use quoris_resp::{Reply, encode_command};
 
 use crate::wire::{Wire, text};
 
-/// Writes that come out the same nowhere else, or are not known there.
+/// Writes that are nondeterministic or unknown to older Redis versions, so the replication stream
+/// must translate them.
 const WRITES: [&[&str]; 17] = [
     &["INCR", "counter"],
     &["INCRBYFLOAT", "float", "0.1"],
@@ -33,7 +35,7 @@ const WRITES: [&[&str]; 17] = [
     &["RENAME", "done", "finished"],
 ];
 
-/// Writes with a number below ten for each `#`.
+/// Write templates in which each `#` is replaced by a random digit.
 const RANDOM: [&str; 48] = [
     "SET s# ####",
     "SET s# # PX #",
@@ -85,12 +87,11 @@ const RANDOM: [&str; 48] = [
     "EVAL return{redis.call('SPOP',KEYS[1]),redis.call('LPUSH',KEYS[2],redis.call('TIME')[2])} 2 e# l#",
 ];
 
-/// Writes that chance chooses.
+/// A seeded generator of random writes.
 #[derive(Debug)]
 pub struct RandomWrites(u64);
 
 impl RandomWrites {
-    /// The same ones for the same seed.
     pub fn new(seed: u64) -> RandomWrites {
         RandomWrites(seed)
     }
@@ -101,10 +102,11 @@ impl RandomWrites {
         (self.0 >> 33) as usize % end
     }
 
-    /// Sends so many at once. Some are refused, because of what the keys hold.
+    /// Sends `count` writes as one pipeline. Error replies, which depend on the keys' contents, are
+    /// ignored.
     ///
     /// # Errors
-    /// If the connection breaks: the server may have made any number of them.
+    /// Returns an error if the connection fails. Any number of the writes may have been applied.
     pub fn send(&mut self, wire: &mut Wire, count: usize) -> std::io::Result<()> {
         let mut requests = Vec::new();
         for _ in 0..count {
@@ -121,10 +123,10 @@ impl RandomWrites {
     }
 }
 
-/// All that a server holds: by database and key, the value and when it expires.
+/// Returns the value and expiration time of every key in databases 0 and 3.
 pub fn contents(server: SocketAddr) -> BTreeMap<(&'static str, String), String> {
-    let mut wire = Wire::connect(server).expect("it listens");
-    let mut call = |words: &[&str]| wire.call(words).expect("it answers");
+    let mut wire = Wire::connect(server).expect("connect");
+    let mut call = |words: &[&str]| wire.call(words).expect("a reply");
     let mut found = BTreeMap::new();
     for db in ["0", "3"] {
         call(&["SELECT", db]);
@@ -137,7 +139,7 @@ pub fn contents(server: SocketAddr) -> BTreeMap<(&'static str, String), String> 
                 "hash" => sorted_pairs(&call(&["HGETALL", &key])),
                 "zset" => by_value(&call(&["ZRANGE", &key, "0", "-1", "WITHSCORES"])),
                 "stream" => call(&["XRANGE", &key, "-", "+"]),
-                // It has expired since.
+                // The key expired after KEYS listed it.
                 _ => continue,
             };
             let expiry = call(&["PEXPIRETIME", &key]);
@@ -147,7 +149,7 @@ pub fn contents(server: SocketAddr) -> BTreeMap<(&'static str, String), String> 
     found
 }
 
-/// Redis 7.0 prints the same scores with more digits.
+/// Parses scores as numbers, because Redis 7.0 formats them with more digits.
 fn by_value(scored: &Reply) -> Reply {
     let pairs = scored.as_slice().expect("an array").chunks(2);
     let score = |score| Reply::Double(text(score).parse().expect("a number"));
@@ -161,16 +163,16 @@ fn sorted_pairs(fields: &Reply) -> Reply {
     Reply::Array(pairs)
 }
 
-/// Writes to the leader of a shard.
+/// Sends the fixed set of writes and a transaction to `leader`, `rounds` times.
 pub fn write(leader: SocketAddr, rounds: usize) {
-    let mut wire = Wire::connect(leader).expect("it listens");
+    let mut wire = Wire::connect(leader).expect("connect");
     for _ in 0..rounds {
         for words in WRITES {
-            let reply = wire.call(words).expect("it answers");
+            let reply = wire.call(words).expect("a reply");
             assert!(reply.as_error().is_none(), "{words:?}: {reply:?}");
         }
         for words in [&["MULTI"][..], &["INCR", "a"], &["SPOP", "drawn"], &["EXEC"]] {
-            wire.call(words).expect("it answers");
+            wire.call(words).expect("a reply");
         }
     }
 }

@@ -1,36 +1,37 @@
-//! Requests to an `admin-port`, head and all.
+//! A minimal HTTP client for the `admin-port`.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use serde_json::Value;
 
-/// The whole reply to a request: `GET /path`, further lines of its head, and its body.
+/// Sends a request and returns the raw response. `line` is the method and path, and `head` holds
+/// extra CRLF-terminated headers.
 ///
 /// # Panics
-/// If nobody answers.
+/// Panics on I/O errors.
 pub fn request(port: u16, line: &str, head: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("connect");
     let len = body.len();
     let host = if head.contains("Host:") { "" } else { "Host: 127.0.0.1\r\n" };
     let request = format!(
         "{line} HTTP/1.1\r\n{host}Connection: close\r\nContent-Length: {len}\r\n{head}\r\n{body}"
     );
-    stream.write_all(request.as_bytes()).expect("it reads");
+    stream.write_all(request.as_bytes()).expect("send");
     let mut reply = String::new();
     stream.read_to_string(&mut reply).expect("it answers in text");
     reply
 }
 
-/// The whole reply to a GET.
+/// Sends a GET request and returns the raw response.
 pub fn get(port: u16, path: &str, head: &str) -> String {
     request(port, &format!("GET {path}"), head, "")
 }
 
-/// What the dashboard's page asks for: the status, and what is told.
+/// Posts JSON to `/api/<path>`, as the dashboard does. Returns the status code and the body.
 ///
 /// # Panics
-/// If the answer is none.
+/// Panics if the response is not JSON.
 pub fn ask(port: u16, path: &str, head: &str, body: &Value) -> (u16, Value) {
     let head = format!("Content-Type: application/json\r\n{head}");
     let reply = request(port, &format!("POST /api/{path}"), &head, &body.to_string());

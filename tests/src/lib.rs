@@ -1,13 +1,14 @@
-//! Starts real nodes for whole-process tests and benchmarks, and stops each by its own id.
+//! Test kit for end-to-end tests and benchmarks: starts real node processes and stops each by its
+//! process ID.
 //!
-//! The tests themselves are in this package's `tests/` folder; the programs that drive other
-//! languages' clients are in `tests/clients/`.
+//! The tests are in this package's `tests/` directory, and the programs that exercise client
+//! libraries of other languages are in `tests/clients/`.
 //!
-//! Nothing here measures time or assumes a speed: what has to become true is polled for, with a
-//! limit so generous that only a fault reaches it.
+//! Nothing here depends on the speed of the machine. Conditions are polled, with timeouts so
+//! generous that only a real failure reaches them.
 #![allow(
     clippy::disallowed_methods,
-    reason = "it looks at real processes from outside, where there is no simulated time"
+    reason = "these tests observe real processes, so time is not simulated"
 )]
 
 pub mod binaries;

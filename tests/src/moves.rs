@@ -1,4 +1,4 @@
-//! Slots that are sent from one shard to another.
+//! Starts and observes slot migrations.
 
 use std::net::SocketAddr;
 
@@ -10,10 +10,10 @@ use crate::wait;
 use crate::wire::{ask, text};
 
 fn id_of(node: SocketAddr) -> String {
-    text(&ask(node, "CLUSTER MYID").expect("it answers"))
+    text(&ask(node, "CLUSTER MYID").expect("a reply"))
 }
 
-/// The fields of the migrations, as a node tells them, the newest first.
+/// Returns the fields of each migration job known to a node, newest first.
 pub fn jobs(node: SocketAddr) -> Vec<Vec<(String, String)>> {
     let Ok(reply) = ask(node, "CLUSTER MIGRATION STATUS ALL") else { return Vec::new() };
     let fields = |job: &Reply| {
@@ -27,23 +27,23 @@ fn show(reply: &Reply) -> String {
     reply.as_integer().map_or_else(|| text(reply), |number| number.to_string())
 }
 
-/// A node that runs.
+/// Returns the address of any running node.
 pub fn running(cluster: &Cluster) -> Option<SocketAddr> {
     cluster.nodes.iter().find(|node| node.pid().is_some()).map(Node::address)
 }
 
-/// Has slots begin to move to the shard of a node.
+/// Starts migrating `slots` to the shard of node `target`.
 pub fn begin(cluster: &Cluster, slots: &str, target: usize) {
     let target = id_of(cluster.nodes[target].address());
     let request = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slots} NODE {target}");
     wait::until("the migration begins", || {
-        // It is refused while the last one is being cleaned up, or somebody is elected.
+        // The request is rejected during an election or the cleanup of the previous migration.
         let reply = ask(running(cluster)?, &request).ok()?;
         (text(&reply) == "OK").then_some(())
     });
 }
 
-/// Waits until the newest migration has moved its slots, and returns what is told of it.
+/// Waits until the newest migration reaches the state `moved`, and returns its fields.
 pub fn wait_until_moved(cluster: &Cluster) -> Vec<(String, String)> {
     wait::until("the slots have moved", || {
         let newest = jobs(running(cluster)?).into_iter().next()?;

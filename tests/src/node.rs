@@ -1,4 +1,4 @@
-//! One node as a process.
+//! A `quoris-node` process under test.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ use crate::tool::{Ended, run_command};
 use crate::wire::{ask, text};
 use crate::{binaries, wait};
 
-/// A node with a data directory and ports that stay the same when it is restarted.
+/// A node whose data directory and ports persist across restarts. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Node {
     dir: TempDir,
@@ -23,7 +23,7 @@ pub struct Node {
     port: u16,
     bus_port: u16,
     arguments: Vec<String>,
-    /// What starts the program: nothing, or `taskset -c 0`.
+    /// An optional wrapper command, such as `taskset -c 0`.
     launcher: Vec<String>,
     process: Option<Child>,
 }
@@ -34,16 +34,16 @@ impl Node {
         Node::start_by(&[], arguments)
     }
 
-    /// Starts an empty node by another program, such as `taskset -c 0`.
+    /// Starts an empty node through a wrapper command, such as `taskset -c 0`.
     pub fn start_by(launcher: &[&str], arguments: &[&str]) -> Node {
         let mut node = Node::prepare(launcher, arguments);
         node.restart();
         node
     }
 
-    /// A node that has never run: ports, an empty directory, and the command to start it.
+    /// Allocates ports and an empty directory without starting the node.
     pub fn prepare(launcher: &[&str], arguments: &[&str]) -> Node {
-        let data = TempDir::new().expect("a temporary directory can be made");
+        let data = TempDir::new().expect("a temp directory");
         std::fs::create_dir(data.path().join("data")).expect("its own directory");
         Node {
             dir: data,
@@ -57,8 +57,8 @@ impl Node {
         }
     }
 
-    /// A process that has never run, with several nodes: it is the first of them, and the others have
-    /// the ports behind its own. `host` is the last number of its address on the loopback.
+    /// Like [`Node::prepare`], for a process that runs `nodes` nodes on consecutive ports starting
+    /// at `ports`, bound to `127.0.0.<host>`.
     pub fn prepare_host(host: u8, ports: [u16; 2], nodes: u16, arguments: &[&str]) -> Node {
         let (ip, count) = (Ipv4Addr::new(127, 0, 0, host), nodes.to_string());
         let own = ["--bind", &ip.to_string(), "--nodes", &count];
@@ -67,37 +67,35 @@ impl Node {
         node
     }
 
-    /// Where it listens for clients.
+    /// Returns the client address.
     pub fn address(&self) -> SocketAddr {
         SocketAddr::from((self.ip, self.port))
     }
 
-    /// The directory that holds its data directory and its log.
+    /// Returns the directory that contains the data directory and the log file.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Its data directory.
     pub fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// Its port for the other nodes.
     pub fn bus_port(&self) -> u16 {
         self.bus_port
     }
 
-    /// Runs it until it ends by itself, as a node does that refuses to start.
+    /// Runs the node until it exits by itself, for example because it refuses to start.
     pub fn run_to_end(&self) -> Ended {
         run_command(self.command(), "")
     }
 
-    /// What starts the program from now on.
+    /// Sets the wrapper command for the next start.
     pub fn set_launcher(&mut self, launcher: &[&str]) {
         self.launcher = launcher.iter().map(ToString::to_string).collect();
     }
 
-    /// What it is started with from now on.
+    /// Sets the arguments for the next start.
     pub fn set_arguments(&mut self, arguments: &[&str]) {
         self.arguments = arguments.iter().map(ToString::to_string).collect();
     }
@@ -112,12 +110,12 @@ impl Node {
         [self.port, self.bus_port] = ports;
     }
 
-    /// Its process id, while it runs.
+    /// Returns the process ID, or `None` if the node is stopped.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
-    /// The command that starts it.
+    /// Builds the command line that starts the node.
     pub fn command(&self) -> Command {
         let mut command = match &self.launcher[..] {
             [] => Command::new(binaries::node()),
@@ -136,9 +134,9 @@ impl Node {
         command
     }
 
-    /// Starts it again, and waits until it answers.
+    /// Starts the stopped node and waits until it answers `PING`.
     pub fn restart(&mut self) {
-        assert!(self.process.is_none(), "it runs already");
+        assert!(self.process.is_none(), "the node is already running");
         let log = File::options().create(true).append(true).open(self.dir.path().join("log"));
         let log = log.expect("its own directory takes a file");
         let mut command = self.command();
@@ -147,31 +145,31 @@ impl Node {
         let address = self.address();
         wait::until("the node answers", || {
             let ended = self.process.as_mut().and_then(|process| process.try_wait().ok().flatten());
-            assert!(ended.is_none(), "the node ended: {}", self.log());
+            assert!(ended.is_none(), "the node exited: {}", self.log());
             let reply = ask(address, "PING").ok()?;
             (text(&reply) == "PONG" || text(&reply).starts_with("NOAUTH ")).then_some(())
         });
     }
 
-    /// Kills it without warning, as a crash of the process does.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            process.kill().expect("it is our child");
-            process.wait().expect("it is our child");
+            process.kill().expect("a child process");
+            process.wait().expect("a child process");
         }
     }
 
-    /// Asks it to stop by SIGTERM, and waits until it has.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// If the signal cannot be sent.
+    /// Returns an error if sending the signal or waiting fails.
     pub fn terminate(&mut self) -> io::Result<ExitStatus> {
-        let id = self.pid().expect("it runs").to_string();
+        let id = self.pid().expect("a running process").to_string();
         Command::new("kill").args(["-TERM", &id]).status()?;
-        self.process.take().expect("it runs").wait()
+        self.process.take().expect("a running process").wait()
     }
 
-    /// What it has logged.
+    /// Returns the node's combined stdout and stderr.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Real servers: what Redis says to the same bytes.
+//! Real Redis and Valkey servers, used as the reference in compatibility tests.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,13 +28,13 @@ impl Redis {
         Redis::start_as("redis-server".as_ref(), arguments)
     }
 
-    /// The same of the newest release that `make tools` can fetch. `None`, and a word about it, where
-    /// that is not installed.
+    /// Starts the newest Redis release from `make tools`. Prints a notice and returns `None` if it
+    /// is not installed.
     pub fn start_newest(arguments: &[&str]) -> Option<Redis> {
         Redis::start_fetched("redis-server", arguments)
     }
 
-    /// The same of valkey-server.
+    /// Like [`Redis::start_newest`], for valkey-server.
     pub fn start_valkey(arguments: &[&str]) -> Option<Redis> {
         Redis::start_fetched("valkey-server", arguments)
     }
@@ -53,7 +53,7 @@ impl Redis {
     }
 
     fn start_as(program: &Path, arguments: &[&str]) -> Redis {
-        let dir = TempDir::new().expect("a temporary directory can be made");
+        let dir = TempDir::new().expect("a temp directory");
         let port = free_port();
         let process = Command::new(program)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
@@ -64,12 +64,11 @@ impl Redis {
             .spawn()
             .expect("redis-server is not installed: run make tools");
         let redis = Redis { process, port, _dir: dir };
-        // Any answer will do: it may ask for a password.
+        // Any reply counts, including NOAUTH.
         wait::until("redis-server answers", || ask(redis.address(), "PING").ok());
         redis
     }
 
-    /// Where it listens.
     pub fn address(&self) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], self.port))
     }
@@ -82,8 +81,8 @@ fn fetched(name: &str) -> Option<PathBuf> {
 
 impl Drop for Redis {
     fn drop(&mut self) {
-        self.process.kill().expect("it is our child");
-        self.process.wait().expect("it is our child");
+        self.process.kill().expect("a child process");
+        self.process.wait().expect("a child process");
     }
 }
 
@@ -95,7 +94,7 @@ pub struct RedisCluster {
 }
 
 impl RedisCluster {
-    /// Starts three servers, and has redis-cli make a cluster of them.
+    /// Starts three servers and joins them with `redis-cli --cluster create`.
     pub fn start() -> RedisCluster {
         let start = |_| {
             let port = free_port().to_string();
@@ -116,12 +115,12 @@ impl RedisCluster {
         RedisCluster { masters }
     }
 
-    /// A hash tag for keys of a master.
+    /// Returns a hash tag whose slot belongs to the given master.
     pub fn tag_of(&self, master: usize) -> String {
         let server = self.masters[master].address();
         let tags = (0..).map(|number| format!("{{{number}}}"));
         let is_there = |tag: &String| {
-            let reply = ask(server, &format!("EXISTS {tag}")).expect("it answers");
+            let reply = ask(server, &format!("EXISTS {tag}")).expect("a reply");
             reply.as_error().is_none()
         };
         tags.into_iter().find(is_there).expect("it has slots")

@@ -1,22 +1,22 @@
-//! Ports for servers that are started, killed and started again.
+//! Allocates ports for servers that are killed and restarted.
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Below what the kernel gives to outgoing connections, any of which could otherwise take the
-/// port of a server that is down for a moment.
+/// The range lies below the ephemeral ports, so that an outgoing connection cannot take the port of
+/// a stopped server.
 const FIRST: u16 = 12_000;
 const COUNT: u16 = 18_000;
 
-/// A port that nobody listens on just now, and that no other call in this process returns soon.
+/// Returns a free port. Calls within a process cycle through the range, so they do not collide.
 pub fn free_port() -> u16 {
     free_row(1)
 }
 
-/// The first of `len` such ports in a row.
+/// Returns the first of `len` consecutive free ports.
 pub fn free_row(len: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Another process that does the same begins elsewhere.
+    // Start at an offset derived from the process ID, to avoid concurrent test processes.
     let start = (std::process::id().wrapping_mul(131) % u32::from(COUNT)) as u16;
     (0..COUNT)
         .map(|_| FIRST + (NEXT.fetch_add(len, Ordering::Relaxed) % COUNT + start) % COUNT)

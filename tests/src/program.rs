@@ -1,4 +1,4 @@
-//! Programs on client libraries of other languages, which a test talks to by lines.
+//! Runs Python and JavaScript client programs, which a test drives through stdin and stdout.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -10,11 +10,11 @@ use tempfile::TempDir;
 
 use crate::binaries::root;
 
-/// So long that only a fault reaches it: `BullMQ` alone may take two minutes to find a job whose worker
-/// has lost its lock.
+/// The timeout for one line of output. `BullMQ` can take two minutes to recover a job whose worker
+/// lost its lock.
 const LIMIT: Duration = Duration::from_mins(5);
 
-/// A program for Python, by its path in the repository.
+/// Builds the command for a Python program, given its path in the repository.
 ///
 /// # Panics
 /// If redis-py is not installed.
@@ -26,7 +26,7 @@ pub fn python(path: &str) -> Command {
     command
 }
 
-/// A program for Node, by its path in the repository.
+/// Builds the command for a Node.js program, given its path in the repository.
 ///
 /// # Panics
 /// If the libraries for Node are not installed.
@@ -38,7 +38,7 @@ pub fn javascript(path: &str) -> Command {
     command
 }
 
-/// A client program that is running. It does not outlive the test.
+/// A running client program. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Program {
     process: Child,
@@ -47,50 +47,50 @@ pub struct Program {
 }
 
 impl Program {
-    /// Starts it.
+    /// Spawns `command` with piped stdin and stdout.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// Panics if the program cannot be started.
     pub fn start(mut command: Command) -> Program {
-        let errors = TempDir::new().expect("a temporary directory can be made");
-        let file = File::create(errors.path().join("stderr")).expect("it takes a file");
+        let errors = TempDir::new().expect("a temp directory");
+        let file = File::create(errors.path().join("stderr")).expect("create file");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(file);
         let mut process = command.spawn().expect("the client is installed");
-        let stdout = BufReader::new(process.stdout.take().expect("it was piped"));
+        let stdout = BufReader::new(process.stdout.take().expect("a piped stream"));
         let (sender, lines) = channel();
         std::thread::spawn(move || {
-            // The test may have failed and gone by then.
+            // The receiver is gone if the test has already failed.
             stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)).ok();
         });
         Program { process, lines, errors }
     }
 
-    /// The next line that it prints.
+    /// Returns the next line of the program's stdout.
     ///
     /// # Panics
-    /// If none comes, with what it complained of.
+    /// Panics with the program's stderr on timeout or EOF.
     pub fn line(&self) -> String {
         self.lines
             .recv_timeout(LIMIT)
-            .unwrap_or_else(|_| panic!("the client gave up: {}", self.complaints()))
+            .unwrap_or_else(|_| panic!("no output from the client: {}", self.complaints()))
     }
 
-    /// Gives it a line to read.
+    /// Writes a line to the program's stdin.
     ///
     /// # Panics
-    /// If it has gone, with what it complained of.
+    /// Panics with the program's stderr if it has exited.
     pub fn tell(&mut self, line: &str) {
-        let stdin = self.process.stdin.as_mut().expect("it was piped");
+        let stdin = self.process.stdin.as_mut().expect("a piped stream");
         let told = writeln!(stdin, "{line}");
-        assert!(told.is_ok(), "the client is gone: {}", self.complaints());
+        assert!(told.is_ok(), "the client exited: {}", self.complaints());
     }
 
-    /// Waits for its end.
+    /// Waits for the program to exit.
     ///
     /// # Panics
-    /// If it does not say that all was well, with what it complained of.
+    /// Panics with the program's stderr if the exit status is nonzero.
     pub fn succeeds(mut self) {
-        let status = self.process.wait().expect("it is our child");
+        let status = self.process.wait().expect("a child process");
         assert!(status.success(), "{status}: {}", self.complaints());
     }
 
@@ -101,7 +101,7 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // It has ended already, unless the test fails.
+        // The process is still running only if the test failed.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

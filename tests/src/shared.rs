@@ -1,13 +1,13 @@
-//! One cluster for several tests of a file.
+//! A cluster shared by the tests of a file.
 //!
-//! Nine debug-built nodes fill a small machine: never are two clusters alive at once, and one that
-//! other tests still wait for is handed on as it is. The last user stops it.
+//! Nine debug-built nodes saturate a small machine, so the tests take turns on one cluster instead
+//! of each starting its own. The last test that holds it stops it.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use crate::cluster::Cluster;
 
-/// A cluster that is started when a test needs it.
+/// A lazily started cluster.
 #[derive(Debug)]
 pub struct Shared {
     current: Mutex<Weak<Mutex<Option<Cluster>>>>,
@@ -15,13 +15,12 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// A cluster that will be started by `start`.
     pub const fn new(start: fn() -> Cluster) -> Shared {
         Shared { current: Mutex::new(Weak::new()), start }
     }
 
-    /// Lends the cluster, to one test at a time, whole at the beginning. After a test that failed,
-    /// the next one gets a new cluster.
+    /// Runs `test` with exclusive access to the healthy cluster. If a test panics, the next one
+    /// gets a new cluster.
     pub fn lend(&self, test: impl FnOnce(&mut Cluster)) {
         let place = self.place();
         let mut lent = place.lock().unwrap_or_else(|poisoned| {

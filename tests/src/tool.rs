@@ -1,4 +1,4 @@
-//! Programs that a test runs to their end.
+//! Runs a subprocess to completion and captures its output.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
@@ -6,28 +6,26 @@ use std::process::{Child, Command};
 
 use crate::{binaries, wait};
 
-/// A program that has ended.
+/// The exit status and output of a finished process.
 #[derive(Debug)]
 pub struct Ended {
-    /// What it was.
+    /// The command line.
     pub program: String,
-    /// Its exit status; `None` after a signal.
+    /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
-    /// What it wrote to its standard output.
     pub stdout: String,
-    /// What it wrote to its standard error.
     pub stderr: String,
 }
 
 impl Ended {
-    /// The standard output of a program that said it had succeeded.
+    /// Asserts that the exit code is 0 and returns stdout.
     pub fn success(self) -> String {
         assert_eq!(self.code, Some(0), "{self:#?}");
         self.stdout
     }
 }
 
-/// Runs a program that Debian's packages bring, with a text as its standard input.
+/// Runs a program from `PATH` with `input` as its stdin.
 pub fn run(program: &str, arguments: &[&str], input: &str) -> Ended {
     let mut command = Command::new(program);
     command.args(arguments);
@@ -41,7 +39,7 @@ pub fn cli(arguments: &[&str]) -> Ended {
     run_command(command, "")
 }
 
-/// Runs a command with a text as its standard input.
+/// Runs `command` with `input` as its stdin. Panics if it does not exit in time.
 pub fn run_command(mut command: Command, input: &str) -> Ended {
     let program = format!("{command:?}");
     let (stdin, stdout, stderr) = (file_with(input), file_with(""), file_with(""));
@@ -50,20 +48,20 @@ pub fn run_command(mut command: Command, input: &str) -> Ended {
     let started = command.spawn();
     let process = started.unwrap_or_else(|error| panic!("{program}: {error}: run make tools"));
     let mut process = Running(process);
-    let status = wait::found(|| process.0.try_wait().expect("it is our child"));
+    let status = wait::found(|| process.0.try_wait().expect("a child process"));
     let Some(status) = status else {
         let (said, complained) = (all_of(stdout), all_of(stderr));
-        panic!("{program} does not end; it said: {said}\nand complained: {complained}");
+        panic!("{program} did not exit\nstdout: {said}\nstderr: {complained}");
     };
     Ended { program, code: status.code(), stdout: all_of(stdout), stderr: all_of(stderr) }
 }
 
-/// A program that does not outlive the test.
+/// Kills the child process when dropped.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended already, unless the test gave up on it.
+        // The process is still running only after a timeout.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -79,6 +77,6 @@ fn file_with(text: &str) -> File {
 fn all_of(mut file: File) -> String {
     let mut bytes = Vec::new();
     file.rewind().expect("it is a file");
-    file.read_to_end(&mut bytes).expect("it can be read");
+    file.read_to_end(&mut bytes).expect("read file");
     String::from_utf8_lossy(&bytes).into_owned()
 }

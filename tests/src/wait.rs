@@ -1,21 +1,20 @@
-//! Waiting for something to become true.
+//! Polls for a condition.
 
 use std::time::{Duration, Instant};
 
-/// So long that only a fault reaches it, on any machine.
+/// Generous enough that only a real failure reaches it.
 const LIMIT: Duration = Duration::from_mins(2);
-/// Between two looks.
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// Looks again and again until `look` finds something.
+/// Calls `poll` until it returns `Some`.
 ///
 /// # Panics
-/// When the limit is reached, with what was waited for.
+/// Panics on timeout, with `what` in the message.
 pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    found(look).unwrap_or_else(|| panic!("gave up waiting until {what}"))
+    found(look).unwrap_or_else(|| panic!("timed out waiting until {what}"))
 }
 
-/// The same; `None` when the limit is reached.
+/// Like [`until`], but returns `None` on timeout.
 pub fn found<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + LIMIT;
     loop {

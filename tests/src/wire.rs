@@ -1,4 +1,4 @@
-//! A connection that sends exactly what a test says and shows exactly what comes back.
+//! A blocking RESP client that gives tests access to the raw bytes.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use quoris_resp::{Reply, encode_command};
 
-/// How long a single reply may take before it counts as an error.
+/// The timeout for connecting and for each read.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// One connection.
 #[derive(Debug)]
 pub struct Wire {
     stream: TcpStream,
@@ -17,10 +16,10 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Connects.
+    /// Connects to `address`.
     ///
     /// # Errors
-    /// If nobody listens there.
+    /// Returns an error if the connection is refused or times out.
     pub fn connect(address: SocketAddr) -> io::Result<Wire> {
         let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
         stream.set_read_timeout(Some(PATIENCE))?;
@@ -28,18 +27,18 @@ impl Wire {
         Ok(Wire { stream, received: Vec::new() })
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     ///
     /// # Errors
-    /// If the connection is gone.
+    /// Returns an error if the connection is closed.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes)
     }
 
-    /// The next reply.
+    /// Waits for the next reply.
     ///
     /// # Errors
-    /// If the connection ends or stays silent.
+    /// Returns an error on EOF, timeout or invalid RESP.
     pub fn reply(&mut self) -> io::Result<Reply> {
         loop {
             let parsed = Reply::parse(&self.received)
@@ -54,18 +53,18 @@ impl Wire {
         }
     }
 
-    /// The next reply, if it has arrived.
+    /// Returns the next reply if it has arrived, without blocking.
     ///
     /// # Errors
-    /// If the connection has ended.
+    /// Returns an error on EOF or invalid RESP.
     pub fn reply_if_there(&mut self) -> io::Result<Option<Reply>> {
         Ok(self.bytes_if_there()?.map(|(reply, _)| reply))
     }
 
-    /// The same, and as it is on the wire.
+    /// Like [`Self::try_reply`], and also returns the reply's raw bytes.
     ///
     /// # Errors
-    /// If the connection has ended, and every reply before that has been taken.
+    /// Returns an error on invalid RESP, or on EOF once all buffered replies are consumed.
     pub fn bytes_if_there(&mut self) -> io::Result<Option<(Reply, Vec<u8>)>> {
         self.stream.set_nonblocking(true)?;
         let received = self.receive();
@@ -83,10 +82,10 @@ impl Wire {
         }
     }
 
-    /// Everything that arrives up to and including `end`, as it is on the wire.
+    /// Reads until the received bytes end with `end`, and returns them.
     ///
     /// # Errors
-    /// If the connection ends before, or stays silent; what has arrived is in the message.
+    /// Returns an error on timeout, or on EOF with the received bytes as its message.
     pub fn read_through(&mut self, end: &[u8]) -> io::Result<Vec<u8>> {
         while !self.received.ends_with(end) {
             if self.receive()? == 0 {
@@ -97,19 +96,19 @@ impl Wire {
         Ok(std::mem::take(&mut self.received))
     }
 
-    /// Everything that arrives until the other side closes, as it is on the wire.
+    /// Reads raw bytes until the server closes the connection.
     ///
     /// # Errors
-    /// If it does not close.
+    /// Returns an error if a read fails or times out.
     pub fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
         while self.receive()? > 0 {}
         Ok(std::mem::take(&mut self.received))
     }
 
-    /// Says that nothing more will be sent.
+    /// Shuts down the write side of the connection.
     ///
     /// # Errors
-    /// If the connection is gone.
+    /// Returns an error if the connection is closed.
     pub fn finish(&self) -> io::Result<()> {
         self.stream.shutdown(Shutdown::Write)
     }
@@ -124,7 +123,7 @@ impl Wire {
     /// Sends a command and returns its reply.
     ///
     /// # Errors
-    /// If the connection ends or stays silent.
+    /// Returns an error on EOF, timeout or invalid RESP.
     pub fn call(&mut self, words: &[&str]) -> io::Result<Reply> {
         let mut request = Vec::new();
         encode_command(&mut request, words.iter().map(|word| word.as_bytes()));
@@ -133,16 +132,16 @@ impl Wire {
     }
 }
 
-/// Sends one command, blank-separated, over a connection of its own.
+/// Sends one command with space-separated arguments on a new connection.
 ///
 /// # Errors
-/// If the node does not answer.
+/// Returns an error if the connection fails or no reply arrives.
 pub fn ask(address: SocketAddr, line: &str) -> io::Result<Reply> {
     let words: Vec<&str> = line.split(' ').collect();
     Wire::connect(address)?.call(&words)
 }
 
-/// The text of a status, bulk or error reply.
+/// Returns a status, bulk, integer or error reply as text.
 pub fn text(reply: &Reply) -> String {
     match reply {
         Reply::Error(text) => text.clone(),
@@ -151,12 +150,12 @@ pub fn text(reply: &Reply) -> String {
     }
 }
 
-/// The reply to one line, as text, of a server that has to answer.
+/// Like [`query`], but returns the reply as text and panics on I/O errors.
 pub fn say(address: SocketAddr, line: &str) -> String {
-    text(&ask(address, line).expect("it answers"))
+    text(&ask(address, line).expect("a reply"))
 }
 
-/// A field of `INFO`, if the server answers and has it.
+/// Returns a parsed `INFO` field, or `None` if the server is unreachable or lacks the field.
 pub fn info<T: std::str::FromStr>(address: SocketAddr, field: &str) -> Option<T> {
     let info = text(&ask(address, "INFO").ok()?);
     info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?.parse().ok()

@@ -1,6 +1,5 @@
-//! The walls of the repository, checked: the crate graph is the one written in
-//! `ARCHITECTURE.md`, the deterministic crates cannot reach the outside world,
-//! and every source file says what it is.
+//! Architecture checks: the crate graph matches `ARCHITECTURE.md`, the deterministic crates cannot
+//! perform I/O, and every source file has module documentation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +12,10 @@ use serde_json::Value;
 
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// Crates that must stay a function of their inputs.
+/// The crates that must be deterministic.
 const PURE: [&str; 3] = ["quoris-resp", "quoris-engine", "quoris-topology"];
 
-/// What gives a crate a clock, a file, a socket, a thread or randomness.
+/// Dependencies that provide clocks, files, sockets, threads or randomness.
 const WORLD: [&str; 16] = [
     "async-std",
     "chrono",
@@ -60,7 +59,7 @@ fn packages() -> Vec<Value> {
     metadata["packages"].as_array().expect("there are packages").clone()
 }
 
-/// Who depends on whom among our own crates; what only tests use is left out.
+/// Returns the dependencies among the workspace crates, excluding dev-dependencies.
 fn graph_of_manifests() -> Graph {
     let name = |value: &Value| value["name"].as_str().expect("it has a name").to_owned();
     let ours = |package: &Value| {

@@ -1,11 +1,12 @@
-//! Clients that people use, against three shards of three nodes of which one leader dies.
+//! Popular client libraries against a cluster of three three-node shards, including a leader
+//! failure.
 //!
-//! The programs on libraries of other languages are in `clients/`; each prints as its last line how
-//! many writes were acknowledged, after it has found every one of them again.
+//! The client programs are in `clients/`. Each reads back all acknowledged writes and prints their
+//! count as its last line.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "it looks at real processes from outside, where there is no simulated time"
+    reason = "these tests observe real processes, so time is not simulated"
 )]
 
 use std::process::Command;
@@ -17,13 +18,12 @@ use quoris_tests::program::{self, Program};
 use quoris_tests::shared::Shared;
 use quoris_tests::tool::{run, run_command};
 
-/// Elections are not what is tested here: a machine that is busy with nine debug builds need not
-/// hold one for every hiccup.
+/// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
 static CLUSTER: Shared = Shared::new(|| {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
 });
 
-/// Tells a program that it has written enough, and takes its last word.
+/// Stops the program's writes and checks its final report.
 fn finish(mut program: Program) {
     program.tell("enough");
     let line = program.line();
@@ -34,14 +34,14 @@ fn finish(mut program: Program) {
     program.succeeds();
 }
 
-/// A program on redis-py; `kind` is `cluster` or `plain`.
+/// Builds the redis-py program; `kind` is `cluster` or `plain`.
 fn python(kind: &str, node: &Node) -> Command {
     let mut command = program::python("tests/clients/redis_py.py");
     command.arg(kind);
     at(node, command)
 }
 
-/// A program on a library for Node.
+/// Builds a Node.js client program.
 fn javascript(program: &str, node: &Node) -> Command {
     at(node, program::javascript(&format!("tests/clients/{program}")))
 }
@@ -51,7 +51,7 @@ fn at(node: &Node, mut command: Command) -> Command {
     command
 }
 
-/// Kills a leader and waits until its shard has another.
+/// Kills a leader, waits for its successor, and returns the index of the killed node.
 fn kill_a_leader(cluster: &mut Cluster) -> usize {
     let leader = cluster.leader_of("whose:leader:dies");
     cluster.nodes[leader].kill();
@@ -84,13 +84,14 @@ fn node_redis_on_a_cluster() {
         let program = Program::start(javascript("node_redis.js", &cluster.nodes[0]));
         assert_eq!(program.line(), "ready");
         let dead = kill_a_leader(cluster);
-        // It asks who leads only when a node redirects it, so the dead one has to come back.
+        // node-redis refreshes its slot map only after a redirect, so the killed node must come
+        // back.
         cluster.nodes[dead].restart();
         finish(program);
     });
 }
 
-/// Lets a program have its rounds, which end with nobody's leader dead.
+/// Runs a fan-out program to completion, without failures.
 fn has_its_rounds(make: impl FnOnce(&Node) -> Command) {
     CLUSTER.lend(|cluster| {
         let program = Program::start(make(&cluster.nodes[0]));
@@ -109,7 +110,7 @@ fn ioredis_gives_functions_and_scripts_to_all_shards() {
     has_its_rounds(|node| javascript("fan_out.js", node));
 }
 
-/// Lets a program try the usual things, and find all keys that it has made.
+/// Runs a program that exercises common commands and finds all the keys it created.
 fn makes_its_tour(command: Command) {
     CLUSTER.lend(|cluster| {
         assert_eq!(run_command(at(&cluster.nodes[0], command), "").success(), "300 keys\n");

@@ -1,10 +1,10 @@
-//! The programs in `examples/`, run as a user runs them: against three shards of three nodes.
+//! Runs the programs in `examples/` against a cluster of three three-node shards.
 //!
-//! Each checks by itself what it shows, says so in one line, and succeeds.
+//! Each example verifies its own result, prints one line and exits successfully.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "it looks at real processes from outside, where there is no simulated time"
+    reason = "these tests observe real processes, so time is not simulated"
 )]
 
 use std::collections::BTreeSet;
@@ -16,13 +16,12 @@ use quoris_tests::program::{javascript, python};
 use quoris_tests::shared::Shared;
 use quoris_tests::tool::run_command;
 
-/// Elections are not what is tested here: a machine that is busy with nine debug builds need not
-/// hold one for every hiccup.
+/// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
 static CLUSTER: Shared = Shared::new(|| {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
 });
 
-/// Declares one test for each of the programs, by the name of its file.
+/// Declares one test per example file.
 macro_rules! examples {
     ($($name:ident: $file:literal,)*) => {
         $(#[test]
@@ -49,7 +48,7 @@ examples! {
     unique_visitors: "unique_visitors.mjs",
 }
 
-/// Runs it twice: what the first run leaves behind must not disturb the second.
+/// Runs an example twice, so that leftover keys of the first run must not break the second.
 fn succeeds(file: &str) {
     CLUSTER.lend(|cluster| {
         for node in &cluster.nodes[..2] {
@@ -65,8 +64,8 @@ fn succeeds(file: &str) {
 
 #[test]
 fn every_example_is_run_and_listed() {
-    let readme = std::fs::read_to_string(root().join("examples/README.md")).expect("it is there");
-    let entries = std::fs::read_dir(root().join("examples")).expect("it is there");
+    let readme = std::fs::read_to_string(root().join("examples/README.md")).expect("it exists");
+    let entries = std::fs::read_dir(root().join("examples")).expect("it exists");
     let found: BTreeSet<String> = entries
         .map(|entry| entry.expect("it can be listed").file_name().to_string_lossy().into_owned())
         .filter(|name| has_extension(name, &["py", "mjs"]) && !name.starts_with("connect."))

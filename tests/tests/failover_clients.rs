@@ -1,14 +1,14 @@
-//! What people build on scripts, streams, blocking commands and channels, while leaders die again
-//! and again.
+//! Application patterns built on scripts, streams, blocking commands and pub/sub, under repeated
+//! failovers.
 //!
-//! The programs are in `clients/`; each opens with what it checks. The test and the program take
-//! turns: the program says that work is going on, then its keys begin to move to another shard, the leader
-//! that sends them is killed, another takes over, and the killed node comes back. `FAILOVER_ROUNDS=50`
-//! has that many leaders killed under each program.
+//! The programs are in `clients/`, and each documents what it checks. In every round the program
+//! reports that it is busy, its slot starts migrating to another shard, the source leader is
+//! killed, and the killed node is restarted after the failover. `FAILOVER_ROUNDS=50` sets the
+//! number of rounds per program.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "it looks at real processes from outside, where there is no simulated time"
+    reason = "these tests observe real processes, so time is not simulated"
 )]
 
 use std::process::Command;
@@ -20,32 +20,32 @@ use quoris_tests::program::{Program, javascript, python};
 use quoris_tests::shared::Shared;
 use quoris_tests::wire::say;
 
-/// How many leaders die under a program, unless more or less is asked for.
+/// Returns `FAILOVER_ROUNDS`, or `usual` if it is not set.
 fn rounds(usual: usize) -> usize {
     let wanted = std::env::var("FAILOVER_ROUNDS").ok();
     wanted.map_or(usual, |rounds| rounds.parse().expect("FAILOVER_ROUNDS is a number"))
 }
 
-/// Elections are not what is tested here: a machine that is busy with nine debug builds need not
-/// hold one for every hiccup.
+/// The long node timeout avoids spurious elections on a machine that runs nine debug builds.
 static CLUSTER: Shared = Shared::new(|| {
     Cluster::start(3, 3, &["--cluster-node-timeout", "2000", "--appendfsync", "no"])
 });
 
-/// What becomes of the slots that a program works on when their leader dies.
+/// Whether the program's slot is migrated during each failover.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slots {
     Stay,
     Move,
 }
 
-/// Runs a program that works on the slot of `key`, and takes its last word.
+/// Runs a program that uses the slot of `key` through `rounds` failovers, and returns its final
+/// line.
 fn outlives_leaders(key: &str, mut command: Command, rounds: usize, fate: Slots) -> String {
     let mut verdict = String::new();
     CLUSTER.lend(|cluster| {
         let begun = Instant::now();
         let address = cluster.nodes[0].address();
-        // Its neighbours may belong to the target already, which would be refused.
+        // Migrate only this slot: a range could include slots that the target already owns.
         let slots = format!("{0} {0}", say(address, &format!("CLUSTER KEYSLOT {key}")));
         command.arg(address.ip().to_string()).arg(address.port().to_string());
         let mut program = Program::start(command);
@@ -114,7 +114,7 @@ fn a_sliding_window_is_never_overrun() {
 
 #[test]
 fn a_chat_is_heard_in_order() {
-    // It tells nodes by whether they will die.
+    // The slot stays, because the program picks its nodes by whether they will be killed.
     let program = javascript("tests/clients/failover_chat.js");
     let verdict = outlives_leaders("nothing:in:{failover:chat}", program, rounds(2), Slots::Stay);
     assert!(verdict.contains("all heard and in order"), "{verdict}");

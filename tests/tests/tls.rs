@@ -1,9 +1,9 @@
-//! A cluster that serves clients by TLS only: formed by the tool, and used by the clients that people use,
-//! each of which has to follow redirections.
+//! A TLS-only cluster, bootstrapped by `cluster-cli` and used by popular clients that must follow
+//! redirects.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "it looks at real processes from outside, where there is no simulated time"
+    reason = "these tests observe real processes, so time is not simulated"
 )]
 
 use std::fs::{self, File};
@@ -22,12 +22,12 @@ use redis::cluster::ClusterClient;
 use redis::{ClientTlsConfig, Commands as _, TlsCertificates};
 use tempfile::TempDir;
 
-/// Certificates, by the names that redis-cli has for them.
+/// A directory with the CA, node and client certificate files.
 struct Certificates(TempDir);
 
 impl Certificates {
     fn new() -> Certificates {
-        let dir = TempDir::new().expect("a temporary directory can be made");
+        let dir = TempDir::new().expect("a temp directory");
         let authority = Authority::new("tests");
         let (node, client) = (authority.issue("node"), authority.issue("client"));
         for (name, text) in [
@@ -37,7 +37,7 @@ impl Certificates {
             ("client.crt", client.certificate),
             ("client.key", client.key),
         ] {
-            fs::write(dir.path().join(name), text).expect("it takes a file");
+            fs::write(dir.path().join(name), text).expect("create file");
         }
         Certificates(dir)
     }
@@ -46,7 +46,7 @@ impl Certificates {
         self.0.path().join(name).display().to_string()
     }
 
-    /// What redis-cli and the tool are told.
+    /// Returns the TLS flags for redis-cli and `cluster-cli`.
     fn options(&self) -> Vec<String> {
         let files = [("--cacert", "ca.crt"), ("--cert", "client.crt"), ("--key", "client.key")];
         let files = files.into_iter().flat_map(|(name, file)| [name.to_owned(), self.path(file)]);
@@ -54,7 +54,7 @@ impl Certificates {
     }
 }
 
-/// A node that has no port but the one for TLS.
+/// A node that listens only on its TLS port.
 struct Secure {
     port: u16,
     log: PathBuf,
@@ -80,7 +80,7 @@ impl Secure {
             .concat(),
         );
         let log = home.dir().join("log");
-        let file = File::create(&log).expect("it takes a file");
+        let file = File::create(&log).expect("create file");
         let process =
             home.command().stdout(file.try_clone().expect("it can be shared")).stderr(file).spawn();
         Secure { port, log, process: process.expect("the node was built"), _home: home }
@@ -89,7 +89,7 @@ impl Secure {
 
 impl Drop for Secure {
     fn drop(&mut self) {
-        // It is our child, and may have ended.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
         if std::thread::panicking() {
@@ -134,7 +134,7 @@ impl Scene {
         cli(&[&options.iter().map(String::as_str).collect::<Vec<_>>(), words].concat())
     }
 
-    /// A program that writes a hundred keys and finds them again.
+    /// Runs a client program that writes 100 keys and reads them back.
     fn runs(&self, mut program: Command) {
         program.args(["127.0.0.1", &self.nodes[1].port.to_string()]);
         program
@@ -145,10 +145,10 @@ impl Scene {
 
 #[test]
 fn clients_follow_redirections_by_tls() {
-    // For the redis crate, which has none of its own.
+    // The redis crate installs no crypto provider itself.
     #[expect(deprecated, reason = "it is what everything else here uses")]
     let provider = rustls::crypto::ring::default_provider();
-    provider.install_default().expect("nobody else has");
+    provider.install_default().expect("no provider is installed yet");
     let scene = Scene::new();
     let checked = scene.cli(&["check", &scene.addresses()[2]]);
     assert!(matches!(checked.code, Some(0 | 6)), "{checked:?}");
@@ -170,7 +170,7 @@ fn clients_follow_redirections_by_tls() {
     let (from, to) = (&scene.addresses()[0], old.address().to_string());
     let files = &options[1..7];
     cli(&[&["export", from, &to, "--once", "--tls-only", "cluster"], files].concat()).success();
-    assert_eq!(text(&ask(old.address(), "GET rs:7").expect("it answers")), "7");
+    assert_eq!(text(&ask(old.address(), "GET rs:7").expect("a reply")), "7");
 }
 
 fn redis_rs(scene: &Scene) {
@@ -179,9 +179,9 @@ fn redis_rs(scene: &Scene) {
     let trusted = TlsCertificates { client_tls: Some(own), root_cert: Some(read("ca.crt")) };
     let seed = format!("rediss://127.0.0.1:{}", scene.nodes[0].port);
     let client = ClusterClient::builder([seed]).certs(trusted).build().expect("a valid address");
-    let mut connection = client.get_connection().expect("it is let in");
+    let mut connection = client.get_connection().expect("TLS connect");
     for key in 0..100 {
-        let () = connection.set(format!("rs:{key}"), key).expect("it is written");
+        let () = connection.set(format!("rs:{key}"), key).expect("write succeeds");
         assert_eq!(connection.get(format!("rs:{key}")), Ok(key));
     }
 }

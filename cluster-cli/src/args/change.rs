@@ -1,4 +1,4 @@
-//! The arguments of what changes a cluster while it works.
+//! Arguments of the commands that change a running cluster.
 
 use std::{str::FromStr, time::Duration};
 
@@ -7,18 +7,18 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::{Access, Output, seconds};
 use crate::{address::Address, endpoint::Endpoint, view::SlotRange};
 
-/// What every change asks before it begins.
+/// Confirmation options.
 #[derive(Debug, Args)]
 pub struct Consent {
-    /// Do not ask before changing anything
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     pub yes: bool,
-    /// Show the plan and stop
+    /// Show the plan without changing anything
     #[arg(long)]
     pub dry_run: bool,
 }
 
-/// Which cluster, and how a change of it is gone about.
+/// Options shared by the commands that change membership or slot ownership.
 #[derive(Debug, Args)]
 pub struct Pace {
     /// Any node of the cluster
@@ -26,7 +26,7 @@ pub struct Pace {
     pub node: Endpoint,
     #[command(flatten)]
     pub consent: Consent,
-    /// Return once it is under way; `jobs watch` shows how far it is
+    /// Return as soon as the operation has started; follow migrations with `jobs watch`
     #[arg(long)]
     pub detach: bool,
     #[command(flatten)]
@@ -38,13 +38,13 @@ pub struct Pace {
 /// `add-node`.
 #[derive(Debug, Args)]
 pub struct AddNode {
-    /// The new nodes, which are empty
+    /// The empty nodes to add
     #[arg(value_name = "HOST:PORT", required = true)]
     pub nodes: Vec<Endpoint>,
-    /// The shard that they join; without it, the smallest ones, hosts and zones apart
+    /// The shard to join; by default the smallest shards, spread across hosts and zones
     #[arg(long)]
     pub shard: Option<String>,
-    /// How long a node may take to catch up
+    /// How long to wait for a node to catch up
     #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
@@ -54,10 +54,10 @@ pub struct AddNode {
 /// `remove-node`.
 #[derive(Debug, Args)]
 pub struct RemoveNode {
-    /// The nodes, by address or id; they may be dead
+    /// The nodes to remove, by address or ID; they may be down
     #[arg(value_name = "HOST:PORT", required = true)]
     pub nodes: Vec<String>,
-    /// How long it may take
+    /// How long to wait for the removal
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
@@ -67,13 +67,13 @@ pub struct RemoveNode {
 /// `replace-node`.
 #[derive(Debug, Args)]
 pub struct ReplaceNode {
-    /// The node that goes, by address or id; it may be dead
+    /// The node to replace, by address or ID; it may be down
     #[arg(value_name = "OLD")]
     pub old: String,
-    /// The empty node that takes its place
+    /// The empty node that replaces it
     #[arg(value_name = "NEW")]
     pub new: Endpoint,
-    /// How long the new node may take to catch up
+    /// How long to wait for the new node to catch up
     #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
@@ -83,13 +83,13 @@ pub struct ReplaceNode {
 /// `add-shard`.
 #[derive(Debug, Args)]
 pub struct AddShard {
-    /// The nodes of the new shard, which are empty: 1, 3 or 5
+    /// The 1, 3 or 5 empty nodes of the new shard
     #[arg(value_name = "HOST:PORT", required = true)]
     pub nodes: Vec<Endpoint>,
-    /// Give it no slots yet
+    /// Do not migrate any slots to the new shard
     #[arg(long)]
     pub empty: bool,
-    /// How long the nodes may take to form the shard
+    /// How long to wait for the shard to form
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
@@ -99,9 +99,9 @@ pub struct AddShard {
 /// `remove-shard`.
 #[derive(Debug, Args)]
 pub struct RemoveShard {
-    /// The shard: one of its nodes, its letter in `status`, or its id
+    /// The shard to remove: one of its nodes, its letter in `status`, or its ID
     pub shard: String,
-    /// How long its nodes may take to leave, once its slots have moved
+    /// How long to wait for its nodes to be removed after its slots have migrated
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
@@ -111,16 +111,16 @@ pub struct RemoveShard {
 /// `reshard`.
 #[derive(Debug, Args)]
 pub struct Reshard {
-    /// The shard that gets the slots: one of its nodes, its letter in `status`, or its id
+    /// The target shard: one of its nodes, its letter in `status`, or its ID
     #[arg(long, value_name = "SHARD")]
     pub to: String,
-    /// A shard that gives them; more than once for several, without it all others
+    /// A source shard (repeatable); by default, all other shards
     #[arg(long, value_name = "SHARD", conflicts_with = "slots")]
     pub from: Vec<String>,
-    /// How many slots move
+    /// Number of slots to migrate
     #[arg(long, value_name = "N", required_unless_present = "slots", conflicts_with = "slots")]
     pub count: Option<u16>,
-    /// Which slots move, for example 0-100,200
+    /// The slots to migrate, for example 0-100,200
     #[arg(long, value_name = "SLOTS")]
     pub slots: Option<SlotList>,
     #[command(flatten)]
@@ -130,32 +130,32 @@ pub struct Reshard {
 /// `rebalance`.
 #[derive(Debug, Args)]
 pub struct Rebalance {
-    /// What is to be even
+    /// The metric to balance
     #[arg(long, value_enum, default_value_t = Measure::Slots)]
     pub by: Measure,
-    /// A shard's weight, 1 if nothing is said; one of 0 gives all it has
+    /// A shard's relative weight, 1 by default; a weight of 0 empties the shard
     #[arg(long = "weight", value_name = "SHARD=WEIGHT")]
     pub weights: Vec<Weight>,
-    /// Leave everything as it is while all shards are this close to their shares
+    /// Do nothing if every shard is within this percentage of its share
     #[arg(long, value_name = "PERCENT", default_value_t = 2.0, value_parser = percent)]
     pub threshold: f64,
-    /// With --by load: how long to look
+    /// With --by load: how long to sample the load
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub during: Duration,
     #[command(flatten)]
     pub pace: Pace,
 }
 
-/// What makes two shards equal.
+/// The metric that `rebalance` evens out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Measure {
     /// The number of slots
     Slots,
     /// The number of keys
     Keys,
-    /// The memory that the keys take
+    /// The memory used by the keys
     Bytes,
-    /// The time that commands take now
+    /// The time currently spent executing commands
     Load,
 }
 
@@ -163,14 +163,14 @@ pub enum Measure {
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Jobs {
-    /// What to do; without it, they are listed
+    /// Defaults to `list`.
     #[command(subcommand)]
     pub command: Option<JobsCommand>,
     #[command(flatten)]
     pub target: ClusterTarget,
 }
 
-/// A cluster, by any of its nodes.
+/// Options that identify a cluster by one of its nodes.
 #[derive(Debug, Args)]
 pub struct ClusterTarget {
     /// Any node of the cluster
@@ -182,38 +182,38 @@ pub struct ClusterTarget {
     pub output: Output,
 }
 
-/// What can be done with them.
+/// The subcommands of `jobs`.
 #[derive(Debug, Subcommand)]
 pub enum JobsCommand {
-    /// List them, the newest first
+    /// List slot migrations, newest first
     List(ClusterTarget),
-    /// Show how far they are until they have ended
+    /// Show the progress of migrations until they finish
     Watch(Chosen),
-    /// Let some rest; their slots stay where they are and are served
+    /// Pause migrations; the source shard keeps serving the slots
     Pause(Picked),
-    /// Let some go on
+    /// Resume paused migrations
     Resume(Picked),
-    /// End some; their slots stay where they are
+    /// Cancel migrations; the source shard keeps the slots
     Cancel(Picked),
 }
 
 /// `jobs watch`.
 #[derive(Debug, Args)]
 pub struct Chosen {
-    /// The jobs, by their ids or the beginnings of them; without any, all that have not ended
+    /// Job IDs or ID prefixes; by default, all active jobs
     #[arg(value_name = "ID")]
     pub ids: Vec<String>,
     #[command(flatten)]
     pub target: ClusterTarget,
 }
 
-/// Jobs to which something is done, which must be named.
+/// `jobs pause`, `jobs resume` and `jobs cancel`.
 #[derive(Debug, Args)]
 pub struct Picked {
-    /// The jobs, by their ids or the beginnings of them
+    /// Job IDs or ID prefixes
     #[arg(value_name = "ID", required_unless_present = "all")]
     pub ids: Vec<String>,
-    /// All that have not ended
+    /// Select all active jobs
     #[arg(long, conflicts_with = "ids")]
     pub all: bool,
     #[command(flatten)]
@@ -223,16 +223,16 @@ pub struct Picked {
 /// `operate`.
 #[derive(Debug, Args)]
 pub struct Operate {
-    /// All nodes that the cluster is to have, by the addresses that they announce, shard after shard
+    /// All nodes that the cluster should have, by announced address, listed shard by shard
     #[arg(value_name = "HOST:PORT", required = true)]
     pub nodes: Vec<Address>,
     /// Followers per shard: 0, 2 or 4
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub replicas: usize,
-    /// End when there is nothing more to do; fails unless the cluster is then healthy
+    /// Exit when there is nothing left to do; fail unless the cluster is then healthy
     #[arg(long)]
     pub once: bool,
-    /// How often to look whether there is something to do
+    /// Interval between reconciliation rounds
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub every: Duration,
     #[command(flatten)]
@@ -242,13 +242,13 @@ pub struct Operate {
 /// `drain`.
 #[derive(Debug, Args)]
 pub struct Drain {
-    /// The nodes
+    /// The nodes to drain
     #[arg(value_name = "HOST:PORT", required = true)]
     pub nodes: Vec<Endpoint>,
-    /// Let it lead again
+    /// Undrain the nodes, so that they can become leaders again
     #[arg(long)]
     pub undo: bool,
-    /// How long it may take
+    /// How long to wait for each node to transfer leadership
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
@@ -259,12 +259,12 @@ pub struct Drain {
     pub output: Output,
 }
 
-/// What `config` does.
+/// The subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Show what directives are, and on which nodes they are something else
+    /// Show the values of directives, and which nodes differ
     Get(ConfigGet),
-    /// Change directives on all nodes, or on none
+    /// Set directives on all nodes, rolling back if any node rejects them
     Set(ConfigSet),
 }
 
@@ -281,10 +281,10 @@ pub struct ConfigGet {
 /// `config set`.
 #[derive(Debug, Args)]
 pub struct ConfigSet {
-    /// Each directive and its value
+    /// Pairs of directive name and value
     #[arg(value_name = "NAME VALUE", required = true, num_args = 2.., allow_negative_numbers = true)]
     pub words: Vec<String>,
-    /// Write it into the nodes' files too, so that it outlives a restart
+    /// Also rewrite the nodes' configuration files, so that the change survives a restart
     #[arg(long)]
     pub rewrite: bool,
     #[command(flatten)]
@@ -293,7 +293,7 @@ pub struct ConfigSet {
     pub target: ClusterTarget,
 }
 
-/// `0-100,200` as a person types it.
+/// A comma-separated list of slots and slot ranges, such as `0-100,200`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotList(pub Vec<SlotRange>);
 
@@ -307,14 +307,14 @@ impl FromStr for SlotList {
             (range.0 <= range.1 && range.1 < quoris_topology::SLOT_COUNT).then_some(range)
         };
         let ranges: Option<Vec<SlotRange>> = text.split(',').map(range).collect();
-        ranges.map(Self).ok_or_else(|| "slots are 0 to 16383; write 0-100,200".into())
+        ranges.map(Self).ok_or_else(|| "expected slots from 0 to 16383, for example 0-100,200".into())
     }
 }
 
 /// `SHARD=WEIGHT`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Weight {
-    /// As `--shard` takes it.
+    /// A shard name, as for `--shard`.
     pub shard: String,
     /// 0 or more.
     pub weight: f64,
@@ -329,14 +329,14 @@ impl FromStr for Weight {
             Some(Self { shard: shard.into(), weight })
         };
         text.rsplit_once('=').and_then(read).ok_or_else(|| {
-            "write SHARD=WEIGHT, for example 127.0.0.1:7000=2; the weight is 0 or more".into()
+            "expected SHARD=WEIGHT with a non-negative weight, for example 127.0.0.1:7000=2".into()
         })
     }
 }
 
 fn percent(text: &str) -> Result<f64, String> {
     let percent = text.parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
-    percent.ok_or_else(|| "give a percentage, 0 to 100".into())
+    percent.ok_or_else(|| "expected a percentage from 0 to 100".into())
 }
 
 #[cfg(test)]

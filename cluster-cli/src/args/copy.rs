@@ -1,4 +1,4 @@
-//! Options of the commands that have to do with a Redis or Valkey beside the cluster.
+//! Arguments of the commands that copy data between the cluster and Redis or Valkey.
 
 use clap::Args;
 
@@ -6,13 +6,13 @@ use super::password::{Password, SOURCE, TARGET};
 use super::{Access, Consent, Output};
 use crate::{endpoint::Endpoint, login::Login, selection::Selection};
 
-/// The server that clients come from.
+/// The Redis or Valkey server being migrated from.
 #[derive(Debug, Args)]
 pub struct OldServer {
-    /// The old server, or any master of its cluster
+    /// The source Redis or Valkey server, or any master of its cluster
     #[arg(value_name = "OLD:PORT")]
     pub address: Endpoint,
-    /// The user that the tool is to the old server, if not the default one
+    /// ACL user on the source server, instead of the default user
     #[arg(long, env = "QUORIS_SOURCE_USER", value_name = "NAME")]
     pub source_user: Option<String>,
     #[command(flatten)]
@@ -20,7 +20,7 @@ pub struct OldServer {
 }
 
 impl OldServer {
-    /// Who the tool is there.
+    /// Returns the credentials for the source server.
     pub fn login(&self) -> Login {
         Login::new(self.source_user.as_deref(), self.source_password.as_deref())
     }
@@ -34,11 +34,11 @@ pub struct Import {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
-    /// Change over as soon as the cluster has everything: the old server refuses writes from then on.
-    /// Without it, follow until Ctrl-C
+    /// Cut over as soon as the cluster has caught up; the source then rejects writes. Without this,
+    /// replicate until Ctrl-C
     #[arg(long)]
     pub cut_over: bool,
-    /// Go ahead although there are keys: those of the same names are overwritten
+    /// Allow a non-empty cluster, and overwrite existing keys with the same names
     #[arg(long)]
     pub replace: bool,
     #[command(flatten)]
@@ -57,18 +57,18 @@ pub struct Export {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT")]
     pub node: Endpoint,
-    /// The Redis or Valkey, or any master of its cluster
+    /// The target Redis or Valkey server, or any master of its cluster
     #[arg(value_name = "OLD:PORT")]
     pub target: Endpoint,
-    /// End as soon as nothing is left to copy. Without it, follow until Ctrl-C
+    /// Exit as soon as the target has caught up. Without this, replicate until Ctrl-C
     #[arg(long)]
     pub once: bool,
-    /// Go ahead although there are keys: those of the same names are overwritten
+    /// Allow a non-empty target, and overwrite existing keys with the same names
     #[arg(long)]
     pub replace: bool,
     #[command(flatten)]
     pub consent: Consent,
-    /// The user that the tool is to the Redis or Valkey, if not the default one
+    /// ACL user on the target server, instead of the default user
     #[arg(long, env = "QUORIS_TARGET_USER", value_name = "NAME")]
     pub target_user: Option<String>,
     #[command(flatten)]
@@ -86,10 +86,10 @@ pub struct Export {
 pub struct Compare {
     #[command(flatten)]
     pub source: OldServer,
-    /// Any node of the cluster that follows it
+    /// Any node of the cluster that replicates the source
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
-    /// How often to draw 500 keys of each database
+    /// Number of sampling rounds; each compares 500 random keys per database
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub rounds: u32,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The arguments of what only looks at a cluster.
+//! Arguments of the read-only commands.
 
 use std::time::Duration;
 
@@ -25,10 +25,10 @@ pub struct Top {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
-    /// Between two looks
+    /// Refresh interval
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
     pub every: Duration,
-    /// Print what is seen once and stop; without a terminal, that happens anyway
+    /// Print one snapshot and exit; implied when the output is not a terminal
     #[arg(long)]
     pub once: bool,
     #[command(flatten)]
@@ -40,7 +40,7 @@ pub struct Top {
 /// `ping`.
 #[derive(Debug, Args)]
 pub struct Ask {
-    /// The node
+    /// The node to ping
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line definition. Doc comments in these modules are the `--help` text.
 
 mod change;
 mod copy;
@@ -22,52 +22,51 @@ use crate::{endpoint::Endpoint, log::Since, selection::Selection};
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done, or nothing was wrong
+  0  success
   1  check: a shard or the topology group cannot commit; compare: values differ
-  2  the command line could not be understood
-  3  a node did not answer, or did not let us in
-  4  refused, nothing was changed
-  5  begun, but not finished; run the command again to go on
-  6  check: everything is served, with less redundancy than meant";
+  2  invalid command line
+  3  a node is unreachable, or authentication failed
+  4  rejected; nothing was changed
+  5  incomplete; run the command again to resume
+  6  check: all slots are served, but with reduced redundancy";
 
-/// Forms a Quoris cluster and looks after it.
+/// Create and administer Quoris clusters.
 #[derive(Debug, Parser)]
 #[command(name = "cluster-cli", version, after_help = EXIT_CODES, arg_required_else_help = true)]
 pub struct Cli {
-    /// What to do.
     #[command(subcommand)]
     pub command: Command,
-    /// The user that the tool is to the nodes, if not the default one
+    /// ACL user for authenticating to the nodes, instead of the default user
     #[arg(long, global = true, env = "QUORIS_USER", value_name = "NAME")]
     pub user: Option<String>,
     #[command(flatten)]
     pub tls: TlsOptions,
 }
 
-/// How nodes are reached that serve clients by TLS. The names are those of redis-cli.
+/// TLS options, named as in redis-cli.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Options for nodes that are reached by TLS")]
+#[command(next_help_heading = "TLS options")]
 pub struct TlsOptions {
-    /// Reach the nodes by TLS, at their tls-port
+    /// Connect to the nodes' tls-port using TLS
     #[arg(long = "tls", global = true)]
     pub is_on: bool,
-    /// Certificates of those who vouch for the nodes; without, those that the system trusts
+    /// CA bundle used to verify node certificates, instead of the system trust store
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub cacert: Option<PathBuf>,
-    /// Directory with such certificates
+    /// Directory of CA certificates used to verify node certificates
     #[arg(long, global = true, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub cacertdir: Option<PathBuf>,
-    /// Certificate to show to the nodes
+    /// Client certificate to authenticate with
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub cert: Option<PathBuf>,
-    /// Private key of that certificate
+    /// Private key of the client certificate
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub key: Option<PathBuf>,
-    /// The name that the nodes' certificates have to be for; without, any will do if --cacert or
-    /// --cacertdir vouches for it
+    /// Server name that node certificates must match. Without it, the name is not checked if
+    /// --cacert or --cacertdir is given
     #[arg(long, global = true, value_name = "HOST")]
     pub sni: Option<String>,
-    /// Trust nodes that nobody vouches for
+    /// Skip verification of node certificates
     #[arg(long, global = true)]
     pub insecure: bool,
     /// For import, export and compare: use TLS on this side only
@@ -75,103 +74,100 @@ pub struct TlsOptions {
     pub only: Option<Side>,
 }
 
-/// Whom the tool speaks to.
+/// One side of an import, export or comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Side {
-    /// The nodes of Quoris
+    /// The Quoris cluster
     Cluster,
-    /// The Redis or Valkey beside them
+    /// The Redis or Valkey server
     Old,
 }
 
-/// The commands. Each is listed because it works.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Form a cluster out of empty nodes
+    /// Create a cluster from empty nodes
     Create(Create),
-    /// Show shards, slots, leaders, followers, health and keys
+    /// Show shards, slots, leaders, followers, health and key counts
     Status(Target),
-    /// Look for anything that is not as it should be
+    /// Check cluster health; the exit code reports the result
     Check(Target),
-    /// Explain what is wrong, and name the command that mends it
+    /// Diagnose problems and suggest commands that fix them
     Doctor(Target),
-    /// Watch operations, latency, memory, lag, hot slots and big keys
+    /// Monitor throughput, latency, memory, replication lag, hot slots and big keys
     Top(Top),
-    /// Add empty nodes to the shards of a cluster
+    /// Add empty nodes to existing shards
     AddNode(AddNode),
-    /// Take nodes out of the cluster for good
+    /// Permanently remove nodes from the cluster
     RemoveNode(RemoveNode),
-    /// Put an empty node in the place of another, which may be dead
+    /// Replace a running or failed node with an empty node
     ReplaceNode(ReplaceNode),
-    /// Make a new shard of empty nodes, and give it its share of the slots
+    /// Add a shard of empty nodes and migrate its share of the slots to it
     AddShard(AddShard),
-    /// Move all slots of a shard to the others, and take its nodes out
+    /// Migrate all slots off a shard and remove its nodes
     RemoveShard(RemoveShard),
-    /// Move slots to a shard
+    /// Migrate slots to a shard
     Reshard(Reshard),
-    /// Move as few slots as needed for every shard to have its share
+    /// Balance the shards with as few slot migrations as possible
     Rebalance(Rebalance),
-    /// Keep a cluster made of the named nodes: form it, replace those that lost their data, grow and shrink
+    /// Run the controller: create, scale and repair a cluster to match a list of nodes
     Operate(Operate),
-    /// Look at the moves of slots, pause, resume or cancel them
+    /// List, watch, pause, resume or cancel slot migrations
     Jobs(Jobs),
-    /// Make a follower the leader of its shard
+    /// Promote a follower to leader of its shard
     Failover(Failover),
-    /// Have a node give up all leadership, before maintenance
+    /// Move all leadership off a node before maintenance
     Drain(Drain),
-    /// Read or change directives on all nodes
+    /// Get or set configuration directives on all nodes
     Config {
-        /// What to do
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Save all shards as RDB files, while they serve
+    /// Take an online backup of all shards as RDB files
     Backup(Backup),
-    /// Bring a backup, or an RDB file of Redis or Valkey, into a cluster
+    /// Restore a backup, or a Redis or Valkey RDB file, into a cluster
     Restore(Restore),
-    /// Bring a Redis or Valkey that is in use into a cluster, and follow it until clients change over
+    /// Migrate from a live Redis or Valkey, replicating its writes until cutover
     Import(Import),
-    /// Copy a cluster to a Redis or Valkey, and keep that up to date
+    /// Copy a cluster to Redis or Valkey and keep the copy in sync
     Export(Export),
-    /// Read on both sides while one follows the other, and tell what differs
+    /// Compare sampled keys between the cluster and Redis or Valkey during replication
     Compare(Compare),
-    /// Give a node that cannot start its state back, from the others of its shard
+    /// Repair a stopped node's data directory from the other replicas of its shard
     Repair(Repair),
-    /// Look back at what the nodes have written down
+    /// Inspect cluster events and AOF segments
     Log {
-        /// What to look at
         #[command(subcommand)]
         command: LogCommand,
     },
-    /// Ask one node whether it answers
+    /// Check that a node responds to PING
     Ping(Ask),
-    /// Run a cluster on this machine until Ctrl-C
+    /// Run a local demo cluster until Ctrl-C
     Demo(Demo),
-    /// Print the completions for a shell
+    /// Print a shell completion script
     Completions {
-        /// The shell to print them for
+        /// The shell to generate completions for
         shell: Shell,
     },
-    /// Print the manual page, or write one for each command
+    /// Print the man page, or write one page per command to a directory
     Man {
-        /// Write the pages into this directory, which exists
+        /// Existing directory to write the man pages to
         #[arg(value_hint = ValueHint::DirPath)]
         dir: Option<PathBuf>,
     },
 }
 
-/// What `log` shows.
+/// The subcommands of `log`.
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
-    /// Show elections, lost nodes and other events of the whole cluster
+    /// Show elections, node failures and other events from all nodes
     Events(Events),
-    /// Print the entries of a shard's log, from the data directory of a node
+    /// Print the entries of a shard's log from a node's data directory
     Print(Segments),
-    /// Check every record of a shard's log
+    /// Verify the checksum of every record in a shard's log
     Verify(Verify),
-    /// Print the entries of a shard's log, and new ones as they come, until Ctrl-C
+    /// Print the entries of a shard's log and follow new ones until Ctrl-C
     Follow(Segments),
-    /// Delete from an archive what a backup makes superfluous
+    /// Delete archived segments that a backup makes unnecessary
     Prune(Prune),
 }
 
@@ -181,7 +177,7 @@ pub struct Prune {
     /// The nodes' archive-dir
     #[arg(value_hint = ValueHint::DirPath)]
     pub archive: PathBuf,
-    /// The oldest backup that is still to be of use
+    /// The oldest backup that must remain usable for point-in-time recovery
     #[arg(value_hint = ValueHint::DirPath)]
     pub backup: PathBuf,
     #[command(flatten)]
@@ -191,10 +187,10 @@ pub struct Prune {
 /// `log print` and `log follow`.
 #[derive(Debug, Args)]
 pub struct Segments {
-    /// The data directory of a node, which may run, or a shard's of an archive
+    /// A node's data directory (the node may be running), or a shard's directory in an archive
     #[arg(value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
-    /// The first index to print
+    /// The first log index to print
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
     pub from: u64,
     /// Print one JSON document per entry
@@ -205,7 +201,7 @@ pub struct Segments {
 /// `log verify`.
 #[derive(Debug, Args)]
 pub struct Verify {
-    /// The data directory of a node, which may run, or a shard's of an archive
+    /// A node's data directory (the node may be running), or a shard's directory in an archive
     #[arg(value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
     #[command(flatten)]
@@ -218,10 +214,11 @@ pub struct Events {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     pub node: Endpoint,
-    /// Show new events as they happen, until Ctrl-C
+    /// Keep printing new events until Ctrl-C
     #[arg(short, long)]
     pub follow: bool,
-    /// Where to begin: 15m, 2h, 7d, or a time as it is printed; without it, the last 100 events
+    /// Start time: relative (15m, 2h, 7d) or a timestamp as printed. Without it, show the last 100
+    /// events
     #[arg(long, value_name = "TIME")]
     pub since: Option<Since>,
     /// Print one JSON document per event
@@ -231,14 +228,14 @@ pub struct Events {
     pub access: Access,
 }
 
-/// How a node lets us in.
+/// Authentication options.
 #[derive(Debug, Args)]
 pub struct Access {
     #[command(flatten)]
     pub password: Password<CLUSTER>,
 }
 
-/// How the result is printed.
+/// Output options.
 #[derive(Debug, Args)]
 pub struct Output {
     /// Print one JSON document instead of text
@@ -249,7 +246,8 @@ pub struct Output {
 /// `create`.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// The nodes, or one of each process that runs several; leaders are spread over their hosts
+    /// The empty nodes; one address per multi-node process is enough. Leaders are spread across
+    /// hosts
     #[arg(value_name = "HOST:PORT", required = true)]
     pub nodes: Vec<Endpoint>,
     /// Followers per shard: 0, 2 or 4
@@ -257,7 +255,7 @@ pub struct Create {
     pub replicas: usize,
     #[command(flatten)]
     pub consent: Consent,
-    /// How long the nodes may take to form the cluster
+    /// How long to wait for the cluster to form
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
@@ -269,12 +267,12 @@ pub struct Create {
 /// `failover`.
 #[derive(Debug, Args)]
 pub struct Failover {
-    /// The follower that is to lead its shard
+    /// The follower to promote
     #[arg(value_name = "HOST:PORT")]
     pub node: Endpoint,
     #[command(flatten)]
     pub consent: Consent,
-    /// How long it may take
+    /// How long to wait for the leadership transfer
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub timeout: Duration,
     #[command(flatten)]
@@ -289,7 +287,7 @@ pub struct Failover {
 pub struct Backup {
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
-    /// A new directory for the files
+    /// A new or empty directory for the backup
     #[arg(required = true, value_hint = ValueHint::DirPath)]
     pub dir: Option<PathBuf>,
     /// Any node of the cluster
@@ -311,7 +309,7 @@ pub enum BackupCommand {
 /// `backup verify`.
 #[derive(Debug, Args)]
 pub struct VerifyBackup {
-    /// The directory of a backup
+    /// The backup directory
     #[arg(value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
     #[command(flatten)]
@@ -323,13 +321,14 @@ pub struct VerifyBackup {
 /// The options of point-in-time recovery.
 #[derive(Debug, Args)]
 pub struct PointInTime {
-    /// Go on from the backup to this time (UTC), by the archived log: 15m, 2h, or 2026-01-31T12:30
+    /// Point-in-time recovery: replay the archived log up to this time (15m, 2h, or
+    /// 2026-01-31T12:30 in UTC)
     #[arg(long, value_name = "TIME", requires = "archive")]
     pub until: Option<Since>,
     /// The nodes' archive-dir, or a copy of it
     #[arg(long, value_name = "DIR", requires = "until", value_hint = ValueHint::DirPath)]
     pub archive: Option<PathBuf>,
-    /// The node program, which applies the log; without it, quoris-node beside this one
+    /// The quoris-node binary that replays the log; by default, the one next to cluster-cli
     #[arg(long, value_hint = ValueHint::FilePath)]
     pub node_binary: Option<PathBuf>,
 }
@@ -338,7 +337,7 @@ pub struct PointInTime {
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Restore {
-    /// The directory of a backup, or an RDB file
+    /// A backup directory or an RDB file
     #[arg(value_name = "DIR|FILE", value_hint = ValueHint::AnyPath)]
     pub from: PathBuf,
     /// Any node of the cluster
@@ -346,16 +345,16 @@ pub struct Restore {
     pub node: Endpoint,
     #[command(flatten)]
     pub point: PointInTime,
-    /// Restore what is there although the backup or archive is incomplete; the exit code is then 5
+    /// Restore the available data even if the backup or archive is incomplete; exits with code 5
     #[arg(long)]
     pub allow_partial: bool,
     /// Restore keys and functions only, not users, roles and settings
     #[arg(long)]
     pub data_only: bool,
-    /// Go ahead although there are keys: those of the same names are overwritten
+    /// Allow a non-empty cluster, and overwrite existing keys with the same names
     #[arg(long)]
     pub replace: bool,
-    /// Do not ask before overwriting anything
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
@@ -369,7 +368,7 @@ pub struct Restore {
 /// `repair`.
 #[derive(Debug, Args)]
 pub struct Repair {
-    /// The data directory of the node, which must not run
+    /// The data directory of the node, which must be stopped
     #[arg(value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
     /// Any other node of the cluster
@@ -388,23 +387,23 @@ pub struct Repair {
 /// `demo`.
 #[derive(Debug, Args)]
 pub struct Demo {
-    /// How many shards
+    /// Number of shards
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub shards: u16,
-    /// How many nodes each shard has: 1, 3 or 5
+    /// Nodes per shard: 1, 3 or 5
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = shard_size)]
     pub nodes_per_shard: u16,
-    /// Run one process for each node of a shard, as on so many machines: each has a node of every
-    /// shard, and an address of its own, from 127.0.0.1 on
+    /// Simulate one machine per replica: each process runs one node of every shard and has its own
+    /// address, starting at 127.0.0.1
     #[arg(long)]
     pub hosts: bool,
-    /// Port of the first node; the others follow it, their buses 10000 above
+    /// Port of the first node; the others use consecutive ports, with bus ports 10000 higher
     #[arg(long, default_value_t = 7000, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
-    /// Keep the nodes' data here; without it, it is removed at the end
+    /// Keep the data in this directory; by default it is deleted on exit
     #[arg(long, value_hint = ValueHint::DirPath)]
     pub dir: Option<PathBuf>,
-    /// The node program; without it, quoris-node beside this one
+    /// The quoris-node binary; by default, the one next to cluster-cli
     #[arg(long, value_hint = ValueHint::FilePath)]
     pub node_binary: Option<PathBuf>,
 }
@@ -412,13 +411,13 @@ pub struct Demo {
 fn seconds(text: &str) -> Result<Duration, String> {
     match text.parse::<u32>() {
         Ok(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds.into())),
-        _ => Err("give a whole number of seconds, at least 1".into()),
+        _ => Err("expected a whole number of seconds, at least 1".into()),
     }
 }
 
 fn shard_size(text: &str) -> Result<u16, String> {
     match text {
         "1" | "3" | "5" => Ok(u16::from(text.as_bytes()[0] - b'0')),
-        _ => Err("a shard has 1, 3 or 5 nodes".into()),
+        _ => Err("a shard must have 1, 3 or 5 nodes".into()),
     }
 }

@@ -27,19 +27,19 @@ const OPTIONS: [Options; 3] = [
         flags: ["password", "password-file"],
         variables: ["QUORIS_PASSWORD", "QUORIS_PASSWORD_FILE"],
         short: Some('a'),
-        help: "The user's password on the nodes (requirepass, if it is the default user)",
+        help: "Password for the nodes (requirepass, for the default user)",
     },
     Options {
         flags: ["source-password", "source-password-file"],
         variables: ["QUORIS_SOURCE_PASSWORD", "QUORIS_SOURCE_PASSWORD_FILE"],
         short: None,
-        help: "The user's password on the source server",
+        help: "Password for the source server",
     },
     Options {
         flags: ["target-password", "target-password-file"],
         variables: ["QUORIS_TARGET_PASSWORD", "QUORIS_TARGET_PASSWORD_FILE"],
         short: None,
-        help: "The user's password on the target server",
+        help: "Password for the target server",
     },
 ];
 
@@ -70,7 +70,7 @@ impl<const SERVER: usize> Args for Password<SERVER> {
             .value_name("FILE")
             .value_hint(ValueHint::FilePath)
             .value_parser(|path: &str| read_password(Path::new(path)))
-            .help("Read that password from a file");
+            .help("Read the password from a file");
         command.arg(direct.env(variables[0]).hide_env_values(true)).arg(file.env(variables[1]))
     }
 

@@ -1,11 +1,9 @@
-//! `cluster-cli demo`: a cluster on this machine until Ctrl-C.
+//! `cluster-cli demo`: runs a local cluster until Ctrl-C.
 //!
-//! Every node is a process of its own with its own directory, or with `--hosts`
-//! there is a process for each machine that a deployment would have, with a node
-//! of every shard. Each is started in its own process group so that Ctrl-C
-//! reaches only this program, which then stops them in order. One that ends by itself (or by `kill -9`, which is
-//! what a demo is for) is started again after a while, long enough to watch the
-//! others go on without it.
+//! By default each node is a separate process with its own directory. With `--hosts` there is one
+//! process per simulated machine, running one node of every shard. Each process has its own process
+//! group, so Ctrl-C reaches only `cluster-cli`, which then shuts them down. A process that exits or
+//! is killed is restarted after a delay that is long enough to observe the failover.
 
 mod node;
 
@@ -33,7 +31,8 @@ use crate::{
 
 const FORM_WITHIN: Duration = Duration::from_mins(1);
 const BUS_PORT_OFFSET: u16 = 10_000;
-/// The dashboard of a process is so far above its first node, or further if there are more nodes.
+/// The minimum offset of a process's dashboard port from its first node's port. It grows with the
+/// node count.
 const ADMIN_PORT_OFFSET: u16 = 100;
 
 /// Runs the command until a signal ends it.
@@ -79,35 +78,34 @@ async fn serve(processes: &mut [Process], args: &Demo, addresses: &[Address]) ->
     introduce(args, addresses, formed);
     let mut watched: FuturesUnordered<_> = processes.iter_mut().map(Process::keep_alive).collect();
     while watched.next().await.is_some() {}
-    Err(Failure::unfinished("every node has ended; see the logs named above"))
+    Err(Failure::unfinished("all nodes have exited; see the logs listed above"))
 }
 
 fn introduce(args: &Demo, addresses: &[Address], formed: Formed) {
     let first = &addresses[0];
-    let again = if formed == Formed::Already { " again" } else { "" };
+    let again = if formed == Formed::Already { " (existing cluster)" } else { "" };
     let last = &addresses[addresses.len() - 1];
     let hosts =
-        if args.hosts { format!(" of {} to {}", first.host, last.host) } else { String::new() };
+        if args.hosts { format!(" of hosts {} to {}", first.host, last.host) } else { String::new() };
     say(format_args!(
-        "{} shards of {} nodes run{again} on ports {}-{}{hosts}",
+        "{} shards of {} nodes are running on ports {}-{}{hosts}{again}",
         args.shards, args.nodes_per_shard, first.port, last.port
     ));
     let dashboard = Address::new(&first.host, admin_port(first, args));
-    say(format_args!("  http://{dashboard}/ shows them"));
+    say(format_args!("  dashboard: http://{dashboard}/"));
     say(format_args!("  redis-cli -c -p {}", first.port));
-    // As it was called, so that the line can be copied.
+    // Use the invoked path, so that the line can be copied.
     let tool = std::env::args().next().unwrap_or_else(|| "cluster-cli".into());
     say(format_args!("  {tool} status {first}"));
-    say("Ctrl-C stops them.");
+    say("Press Ctrl-C to stop.");
 }
 
-/// Where the process whose first node is this one shows its dashboard.
+/// Returns the dashboard port of the process whose first node is `first`.
 fn admin_port(first: &Address, args: &Demo) -> u16 {
     first.port + ADMIN_PORT_OFFSET.max(layout(args).1)
 }
 
-/// Where the nodes live: the directory that was asked for, or one that goes
-/// away with the demo.
+/// The parent of the nodes' data directories: `--dir`, or a temporary directory.
 enum Home {
     Kept(PathBuf),
     Passing(TempDir),
@@ -116,7 +114,7 @@ enum Home {
 impl Home {
     fn open(dir: Option<&Path>) -> Outcome<Self> {
         let refused = |what: String, error: std::io::Error| {
-            Failure::refused(format!("cannot make {what}: {error}; name another with --dir"))
+            Failure::refused(format!("cannot create {what}: {error}; choose another directory with --dir"))
         };
         let Some(dir) = dir else {
             let made = tempfile::Builder::new().prefix("quoris-demo-").tempdir();
@@ -128,8 +126,8 @@ impl Home {
         made.map(Self::Kept).map_err(|error| refused(dir.display().to_string(), error))
     }
 
-    /// How long a node may take to stop. One whose data is kept may look for a
-    /// new leader until it gives up; the others have nothing left to lose.
+    /// How long a node may take to shut down. With persistent data it may wait for a leadership
+    /// transfer; with temporary data there is nothing to protect.
     fn grace(&self) -> Duration {
         match self {
             Self::Kept(_) => Duration::from_secs(15),
@@ -145,7 +143,7 @@ impl Home {
     }
 }
 
-/// How many hosts there are, and how many nodes run on each.
+/// Returns the number of hosts and the number of nodes on each.
 fn layout(args: &Demo) -> (u16, u16) {
     if args.hosts {
         (args.nodes_per_shard, args.shards)
@@ -154,14 +152,14 @@ fn layout(args: &Demo) -> (u16, u16) {
     }
 }
 
-/// The nodes' addresses host by host, once every port they need is known to be free.
+/// Returns the nodes' addresses, host by host, after checking that all needed ports are free.
 fn addresses(args: &Demo) -> Outcome<Vec<Address>> {
     let (hosts, count) = layout(args);
     let last = args.port.checked_add(count - 1 + BUS_PORT_OFFSET);
     if last.is_none() || count > BUS_PORT_OFFSET {
         return Err(Failure::refused(format!(
-            "{count} nodes from port {} on do not fit below 65536 with their buses 10000 above; \
-             choose a lower --port",
+            "the bus ports of {count} nodes starting at port {} would exceed 65535; choose a \
+             lower --port",
             args.port
         )));
     }

@@ -1,4 +1,4 @@
-//! One process of a demo, with its node or its nodes: a child, stopped by its own pid.
+//! Supervises one `quoris-node` child process of the demo.
 
 use std::{
     fs::{self, File},
@@ -21,15 +21,15 @@ use crate::{
 };
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// A node that ends this soon after its start would only do so again.
+/// A process that exits this soon after starting is not restarted, because it would fail again.
 const HOPELESS_WITHIN: Duration = Duration::from_secs(3);
 const RESTART_AFTER: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// A process and what it takes to start it again.
+/// A child process and the settings needed to restart it.
 pub struct Process {
     program: PathBuf,
-    /// Where its nodes listen, on ports in a row.
+    /// The addresses of its nodes, on consecutive ports.
     addresses: Vec<Address>,
     admin_port: u16,
     dir: PathBuf,
@@ -38,8 +38,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// A process that is not started yet; under `home` it has a directory of this name and a log beside
-    /// it.
+    /// Creates the data directory `home/name` without starting the process. Its log is
+    /// `home/name.log`.
     pub fn new(
         program: &Path,
         addresses: &[Address],
@@ -49,12 +49,12 @@ impl Process {
     ) -> Outcome<Self> {
         let dir = home.join(name);
         fs::create_dir_all(&dir)
-            .map_err(|error| Failure::refused(format!("cannot make {}: {error}", dir.display())))?;
+            .map_err(|error| Failure::refused(format!("cannot create {}: {error}", dir.display())))?;
         let (program, addresses) = (program.to_owned(), addresses.to_vec());
         Ok(Self { program, addresses, admin_port, dir, child: None, started: Instant::now() })
     }
 
-    /// Its first node, which is what it goes by.
+    /// Returns the first node's address, which identifies the process in messages.
     fn address(&self) -> &Address {
         &self.addresses[0]
     }
@@ -92,7 +92,7 @@ impl Process {
         Ok(())
     }
 
-    /// Returns when every node answers a `PING`.
+    /// Waits until every node responds to `PING`.
     pub async fn wait_until_it_answers(&mut self) -> Outcome {
         let deadline = Instant::now() + ANSWER_WITHIN;
         for address in self.addresses.clone() {
@@ -108,7 +108,7 @@ impl Process {
             {
                 let reason = self.last_words();
                 return Err(Failure::refused(format!(
-                    "the node on {address} ended ({status}): {reason}"
+                    "the node on {address} exited ({status}): {reason}"
                 )));
             }
             let Err(failure) = Connection::ping(address, None).await else { return Ok(()) };
@@ -119,7 +119,7 @@ impl Process {
         }
     }
 
-    /// The last line of its log: why it ended, if it said so.
+    /// Returns the last line of the log, which usually says why the process exited.
     fn last_words(&self) -> String {
         let path = self.log_path();
         let log = fs::read_to_string(&path).unwrap_or_default();
@@ -127,7 +127,8 @@ impl Process {
         line.map_or_else(|| format!("see {}", path.display()), str::to_owned)
     }
 
-    /// Starts it again whenever it ends; returns when that is hopeless.
+    /// Restarts the process whenever it exits. Returns if it cannot be started or exits
+    /// immediately.
     pub async fn keep_alive(&mut self) {
         while let Some(child) = &mut self.child {
             let ended = child.wait().await;
@@ -136,31 +137,31 @@ impl Process {
             if self.started.elapsed() < HOPELESS_WITHIN {
                 let reason = self.last_words();
                 tell(format_args!(
-                    "{} ended at once ({how}): {reason}; it stays down",
+                    "{} exited immediately ({how}): {reason}; not restarting it",
                     self.address()
                 ));
                 return;
             }
             let seconds = RESTART_AFTER.as_secs();
             tell(format_args!(
-                "{} ended ({how}); starting it again in {seconds} s",
+                "{} exited ({how}); restarting it in {seconds} s",
                 self.address()
             ));
             sleep(RESTART_AFTER).await;
             if let Err(failure) = self.start() {
-                tell(format_args!("{} stays down: {failure}", self.address()));
+                tell(format_args!("cannot restart {}: {failure}", self.address()));
                 return;
             }
-            tell(format_args!("{} is started again", self.address()));
+            tell(format_args!("{} restarted", self.address()));
         }
     }
 
-    /// Asks the process to stop, and kills it if it has not after `grace`.
+    /// Sends `SIGTERM`, and `SIGKILL` if the process is still running after `grace`.
     pub async fn stop(&mut self, grace: Duration) {
         let Some(mut child) = self.child.take() else { return };
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         if let Some(pid) = pid {
-            // It may have ended by itself meanwhile, which is as good.
+            // The process may already have exited.
             let _ = kill_process(pid, Signal::TERM);
         }
         if timeout(grace, child.wait()).await.is_err() {

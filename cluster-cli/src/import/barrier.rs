@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The initial backoff after a step that could copy nothing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// `Err` is an obstacle that a later attempt may not meet.
+/// `Err` describes a condition that a later attempt may not encounter.
 pub type Attempt<T = ()> = Result<T, String>;
 
 impl Copier<'_> {
@@ -82,7 +82,7 @@ impl Copier<'_> {
         Ok(Ok(()))
     }
 
-    /// Asks every node of the source, and the masters of the target.
+    /// Refreshes both topologies and checks that slot ownership is unambiguous.
     async fn check_settled(&mut self) -> Outcome<Attempt> {
         self.source.ask_all().await?;
         self.adopt_layouts().await?;

@@ -1,7 +1,7 @@
-//! What has changed on the old server and is to be copied.
+//! The set of source keys that have changed and must be copied again.
 //!
-//! A server tells its replicas every write. Here only the names of the keys count, which the server's own
-//! table of commands finds in it.
+//! A master propagates every write to its replicas. Only the key names are used here; they are
+//! extracted with the server's own command table.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,19 +14,19 @@ use tokio::time::Instant;
 use super::layout::Slots;
 use crate::{selection::Named, view::SLOT_COUNT, wire::Read};
 
-/// A value that was this big is left alone for a while, so that one that always changes is not all that
-/// is copied …
+/// A value of at least this size is not copied again immediately, so that one large, hot key cannot
+/// starve the others.
 const BIG_BYTES: usize = 256 << 10;
-/// … a millisecond for so many of its bytes.
+/// The cooldown of a large value is one millisecond per this many bytes.
 const BYTES_PER_MS: usize = 10 << 10;
 
-/// Keys that are not as they were when they were copied.
+/// The keys and slots whose copy at the target may be outdated.
 #[derive(Debug, Default)]
 pub struct Changes {
     keys: BTreeSet<Named>,
-    /// Those whose turn it is, the next one last.
+    /// The keys of the current round, with the next one last.
     round: Vec<Named>,
-    /// Big values, and when they may be copied again.
+    /// When each large value may be copied again.
     rests: BTreeMap<Named, Instant>,
     /// Function libraries may have changed.
     pub has_new_functions: bool,
@@ -37,12 +37,12 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// This key has changed, or may have.
+    /// Marks a key as possibly changed.
     pub fn note(&mut self, db: u16, key: &[u8]) {
         self.keys.insert((db, key.to_vec()));
     }
 
-    /// Anything may have happened in these slots.
+    /// Marks all keys of these slots, and the functions, as possibly changed.
     pub fn invalidate(&mut self, slots: &Slots) {
         self.unscanned.extend(slots);
         self.unswept.extend(slots);
@@ -67,8 +67,8 @@ impl Changes {
         self.keys.len() + self.round.len()
     }
 
-    /// The next keys to copy, each after all that have waited for longer. `is_last`: nothing changes any
-    /// more, so nothing has to wait.
+    /// Takes up to `count` keys from the current round. Keys that changed during a round wait for
+    /// the next one. `is_last` ignores the cooldowns of large values.
     pub fn take(&mut self, count: usize, is_last: bool) -> Vec<Named> {
         if self.round.is_empty() {
             self.round = std::mem::take(&mut self.keys).into_iter().rev().collect();
@@ -86,7 +86,7 @@ impl Changes {
         taken
     }
 
-    /// A key was copied, and its value had so many bytes.
+    /// Starts the cooldown of a key that was just copied, if its value is large.
     pub fn copied(&mut self, named: &Named, bytes: usize) {
         if bytes >= BIG_BYTES {
             let rest = Duration::from_millis((bytes / BYTES_PER_MS) as u64);
@@ -126,7 +126,7 @@ impl Changes {
             _ => {
                 let Some(keys) = table.keys(&name, words) else { return false };
                 keys.iter().for_each(|key| self.note(*db, key));
-                // The two that reach into another database.
+                // `MOVE` and `COPY … DB` also write to another database.
                 let there = match &name[..] {
                     b"move" => number(2),
                     b"copy" => (3..words.len())
@@ -143,17 +143,17 @@ impl Changes {
     }
 }
 
-/// Where a server's commands have their keys.
+/// The key positions of a server's commands, from `COMMAND`.
 #[derive(Debug, Default)]
 pub struct CommandTable(BTreeMap<Vec<u8>, Place>);
 
-/// The first and the last key among the words, from the end if negative, and from one to the next.
+/// The first key, last key (counted from the end if negative) and step of a command.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     first: i64,
     last: i64,
     step: i64,
-    /// There may be more.
+    /// The `movablekeys` flag: these positions may miss some keys.
     is_movable: bool,
 }
 
@@ -173,12 +173,12 @@ impl CommandTable {
             Place { first: number(first), last: number(last), step: number(step), is_movable };
         let name = name.as_bytes().unwrap_or_default().to_ascii_lowercase();
         self.0.insert(name, place);
-        // Since 7.0 subcommands stand for themselves, as `xgroup|create`.
+        // Since Redis 7.0, subcommands have their own entries, such as `xgroup|create`.
         let subcommands = rest.get(3).map(Read::items).unwrap_or_default();
         subcommands.iter().for_each(|command| self.add(command));
     }
 
-    /// The keys of a command; `None` if only its server can tell.
+    /// Returns the keys of a command, or `None` if that needs `COMMAND GETKEYS`.
     fn keys<'a>(&self, name: &[u8], words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         let full = words.get(1).map(|sub| [name, b"|", &sub.to_ascii_lowercase()].concat());
         let place = full.and_then(|full| self.0.get(&full)).or_else(|| self.0.get(name))?;
@@ -274,7 +274,7 @@ mod tests {
             |taken: Vec<Named>| -> Vec<u8> { taken.iter().map(|(_, key)| key[0]).collect() };
         assert_eq!(names(changes.take(1, false)), b"a");
         changes.note(0, b"a");
-        assert_eq!(names(changes.take(9, false)), b"bc", "who changes always comes last");
+        assert_eq!(names(changes.take(9, false)), b"bc", "a key that changes again waits for the next round");
         assert_eq!(names(changes.take(9, false)), b"a");
         changes.copied(&(0, b"a".to_vec()), 100 << 20);
         changes.note(0, b"a");

@@ -1,4 +1,4 @@
-//! Whether both sides have the same, as a client would see it.
+//! Compares values on both sides through ordinary read commands.
 
 use quoris_resp::{Reply, encode_command};
 
@@ -10,12 +10,13 @@ use crate::{
     writer::{Request, Writer},
 };
 
-/// Keys of each database that are compared.
+/// The number of random keys sampled per database.
 const SAMPLE: usize = 500;
-/// Elements of a collection that are compared; of longer ones only the number is.
+/// Larger collections are compared by length only.
 const ELEMENTS_MAX: i64 = 10_000;
 
-/// For each type: how to tell how long a value is, how to read it, and whether its order means something.
+/// For each type: its name, its length command, its read command, and whether element order is
+/// significant.
 const READS: [(&str, &str, &[&str], bool); 6] = [
     ("string", "STRLEN", &["GET"], true),
     ("list", "LLEN", &["LRANGE", "0", "-1"], true),
@@ -25,16 +26,14 @@ const READS: [(&str, &str, &[&str], bool); 6] = [
     ("stream", "XLEN", &["XRANGE", "-", "+"], true),
 ];
 
-/// What came of comparing keys.
 #[derive(Debug, Default)]
 pub struct Compared {
-    /// How many were equal.
+    /// The number of equal keys.
     pub equal: u64,
-    /// The others.
     pub differing: Vec<Named>,
 }
 
-/// Compares wanted keys that chance chooses.
+/// Compares a random sample of the selected keys in each database.
 pub async fn sample(
     server: &mut Connection,
     wanted: &Selection,
@@ -55,7 +54,7 @@ pub async fn sample(
     Ok(all_compared)
 }
 
-/// Compares keys of the database that is selected.
+/// Compares keys of database `db`, which must be selected on `server`.
 pub async fn compare(
     server: &mut Connection,
     (db, keys): (u16, &[&[u8]]),
@@ -91,7 +90,7 @@ pub async fn compare(
     let mut compared = Compared::default();
     for (((key, (name, .., is_ordered)), here), there) in known.iter().zip(here).zip(there) {
         let told = |value: &Reply| told(value, *is_ordered, *name == "zset");
-        // What has expired meanwhile is gone on one side first.
+        // A key that expires during the comparison disappears on one side first.
         let is_gone =
             |value: &Reply| value.is_null() || value.as_slice().is_some_and(<[_]>::is_empty);
         if is_gone(&here) || told(&here) == told(&there) {
@@ -103,14 +102,14 @@ pub async fn compare(
     Ok(compared)
 }
 
-/// Whether a key is about to go, which a server whose writes are paused puts off.
+/// Whether a key is gone or expires within a second. A server with paused writes defers expiration.
 async fn has_expired(server: &mut Connection, key: &[u8]) -> Outcome<bool> {
     let left = all(server, &[vec![&b"PTTL"[..], key]]).await?;
     Ok(left[0].as_integer().is_some_and(|left| left != -1 && left < 1000))
 }
 
-/// A value in a form that does not depend on an order that means nothing, or on how many digits a release
-/// writes of a score.
+/// Normalizes a value, so that insignificant ordering and the formatting of scores do not count as
+/// differences.
 fn told(value: &Reply, is_ordered: bool, has_scores: bool) -> Vec<String> {
     let Some(items) = value.as_slice() else { return vec![format!("{value:?}")] };
     let part = |item: &Reply| {
@@ -142,7 +141,7 @@ mod tests {
     fn only_what_means_something_makes_a_difference() {
         let [old, new] = [["a", "0.10000000000000001"], ["a", "0.1"]].map(|words| items(&words));
         assert_eq!(told(&old, true, true), told(&new, true, true));
-        assert_ne!(told(&old, true, false), told(&new, true, false), "these are no scores");
+        assert_ne!(told(&old, true, false), told(&new, true, false), "these values are not scores");
         let [one, other] = [["a", "b"], ["b", "a"]].map(|words| items(&words));
         assert_eq!(told(&one, false, false), told(&other, false, false));
         assert_ne!(told(&one, true, false), told(&other, true, false));

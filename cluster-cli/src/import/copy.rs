@@ -1,4 +1,5 @@
-//! The copy loop: tracks both topologies, and works off what the followers have noted.
+//! The copy loop: tracks both topologies and copies the keys that the followers have marked as
+//! changed.
 
 use std::{
     cell::Cell,
@@ -31,13 +32,14 @@ use crate::{
     writer::Writer,
 };
 
-/// Keys copied at once.
+/// The number of keys copied per step.
 const BATCH: usize = 512;
-/// With no more keys than this left, clients can be kept waiting for the rest …
+/// A final catch-up is attempted only when at most this many changed keys remain.
 const REST: usize = 2000;
-/// … and with twice as many whenever they have changed more than that for so long.
+/// The backlog and lag limits double after each such interval, so that a busy source is eventually
+/// cut over too.
 const HASTE: Duration = Duration::from_secs(5);
-/// So much of its writes a source may have yet to tell then.
+/// A cutover is attempted only when the replication lag is at most this large.
 const LAG_BYTES: u64 = 1 << 20;
 /// How long the loop sleeps when it has nothing to do.
 const IDLE: Duration = Duration::from_millis(100);
@@ -50,14 +52,14 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for one attempt to catch up while clients keep writing.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When it is enough.
+/// When copying stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// At Ctrl-C.
     Interrupt,
-    /// When nothing is left to copy.
+    /// When the target has caught up.
     WhenCopied,
-    /// When clients have changed over, which they are made to as soon as they can.
+    /// After a cutover, which is performed as soon as possible.
     ChangeOver,
 }
 
@@ -229,7 +231,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// How many keys are known to be old at the target.
+    /// Returns the number of keys known to be outdated at the target.
     pub fn left(&self) -> usize {
         self.inbox.changes.borrow().len()
     }
@@ -355,13 +357,13 @@ impl<'a> Copier<'a> {
         if !has_all {
             let received = self.readers.values().map(|reader| reader.source.received.get()).sum();
             if self.progress.is_live() && received > 0 {
-                self.progress.step(format!("receiving all keys: {}", bytes(received)));
+                self.progress.step(format!("receiving the RDB file: {}", bytes(received)));
             }
         } else if self.progress.is_live() {
             let (copied, left) = (grouped(self.changes), grouped(self.left() as u64));
-            self.progress.step(format!("following: {copied} changes copied, {left} to copy"));
+            self.progress.step(format!("replicating: {copied} changes copied, {left} pending"));
         } else {
-            self.progress.step("following");
+            self.progress.step("replicating");
         }
     }
 

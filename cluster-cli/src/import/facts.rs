@@ -1,4 +1,4 @@
-//! The reply to `INFO`.
+//! Accessors for a server's `INFO` reply.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,12 @@ pub async fn facts(server: &mut Connection) -> Outcome<Facts> {
 }
 
 impl Facts {
-    /// A number, 0 if the field is missing.
+    /// Returns a numeric field, or 0 if it is missing.
     pub fn number(&self, field: &str) -> u64 {
         self.text(field).parse().unwrap_or(0)
     }
 
-    /// A text, empty if the field is missing.
+    /// Returns a field, or an empty string if it is missing.
     pub fn text(&self, field: &str) -> &str {
         self.0.get(field).map_or("", String::as_str)
     }
@@ -45,7 +45,7 @@ impl Facts {
             return Ok(());
         }
         let (host, port) = (self.text("master_host"), self.text("master_port"));
-        Err(Failure::refused(format!("{address} is a replica; name its master, {host}:{port}")))
+        Err(Failure::refused(format!("{address} is a replica; specify its master, {host}:{port}")))
     }
 
     /// The replication stream: a prefix of the ID that `PSYNC` returns, and the offset of its end.

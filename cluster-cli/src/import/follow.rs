@@ -1,8 +1,9 @@
-//! Learning what changes on a server, in one of two ways.
+//! Detects changed keys on a source server, in one of two ways.
 //!
-//! As a replica: the server sends a file with all its keys, and then every write. Or, where nobody may be that,
-//! as a client that caches everything, and is told which keys it has to forget. A replica that was cut off
-//! goes on where it stopped, unless the server has forgotten too much by then; a client begins anew.
+//! The preferred way is to act as a replica (`PSYNC`): the server sends an RDB file and then every
+//! write. If that is not allowed, the fallback is client-side caching in broadcast mode, whose
+//! invalidation messages name the changed keys. After a disconnect, a replica attempts a partial
+//! resync, whereas tracking has to start over.
 
 use std::{
     collections::BTreeSet, convert::Infallible, fmt::Display, io::Write, rc::Rc, time::Duration,
@@ -29,17 +30,17 @@ use crate::{
     wire::{Connection, Read as _, is_transient},
 };
 
-/// Between two acknowledgements.
+/// The interval between `REPLCONF ACK`s.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Between two questions whether everything was told, or whether it is about to be.
+/// The interval between tracking rounds, and between acknowledgments until the stream starts.
 const PING: Duration = Duration::from_millis(50);
-/// A server that is there says something every ten seconds.
+/// The read timeout. A live master pings its replicas every ten seconds by default.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// How long a server may be away.
+/// How long to keep reconnecting to an unreachable server.
 const ABSENCE_MAX: Duration = Duration::from_mins(1);
-/// Read at once.
+/// The buffer space reserved for each read.
 const READ_BYTES: usize = 256 << 10;
-/// The mark behind a file whose length is not known when it is begun.
+/// The length of the EOF marker that ends a diskless RDB transfer.
 const MARK_BYTES: usize = 40;
 
 /// Follows a source until that fails for good, and then reports the failure to the copier.
@@ -64,7 +65,8 @@ pub async fn follow(source: Rc<Source>) {
     source.inbox.news.notify_one();
 }
 
-/// Is a replica, on one connection. `db` is the database that is selected in the stream.
+/// Follows the source as a replica until the connection fails. `db` is the database selected in the
+/// stream.
 async fn replicate(source: &Source, db: &mut u16) -> Outcome<Infallible> {
     let mut asker = source.connect().await?;
     let table = CommandTable::read(&call(&mut asker, &["COMMAND"]).await?);
@@ -84,7 +86,7 @@ async fn replicate(source: &Source, db: &mut u16) -> Outcome<Infallible> {
     let words: Vec<&str> = answer.split(' ').collect();
     let (id, begin) = match (&words[..], known.as_ref()) {
         (["+FULLRESYNC", id, offset, ..], _) => {
-            let offset = offset.parse().map_err(|_| line.broken("an offset that is no number"))?;
+            let offset = offset.parse().map_err(|_| line.broken("invalid offset in FULLRESYNC"))?;
             line.receive_snapshot().await?;
             *db = 0;
             (*id, offset)
@@ -98,7 +100,8 @@ async fn replicate(source: &Source, db: &mut u16) -> Outcome<Infallible> {
         let noted = note_writes(&mut line, (&mut offset, db), &table).await;
         source.position.replace(Position::Stream { id: id.to_owned(), offset });
         source.inbox.news.notify_one();
-        // It begins once it hears that its file has come, and may not listen to that at first.
+        // The master starts streaming after the first ACK that follows the RDB file, and may miss
+        // an early one.
         let period = if offset == begin { PING } else { PERIOD };
         if noted? || told.is_none_or(|told| told.elapsed() >= period) {
             line.say(&["REPLCONF", "ACK", &offset.to_string()]).await?;
@@ -146,7 +149,7 @@ async fn ask_for_keys(asker: &mut Connection, write: &[&[u8]]) -> Outcome<Vec<Ve
     Ok(reply.items().iter().filter_map(Reply::as_bytes).map(<[u8]>::to_vec).collect())
 }
 
-/// Is a client that caches everything, on one connection.
+/// Follows the source through client-side caching until the connection fails.
 ///
 /// An invalidation does not name its database, and `SWAPDB` causes none. Each round therefore checks for
 /// new databases and for calls of `SWAPDB`, and then waits for the reply to a `PING`.
@@ -199,7 +202,7 @@ async fn watch(source: &Source) -> Outcome<Infallible> {
     }
 }
 
-/// A connection over which a server speaks without being asked.
+/// A connection on which the server pushes data: a replication stream or invalidation messages.
 struct Line<'a> {
     source: &'a Source,
     endpoint: Endpoint,
@@ -207,7 +210,7 @@ struct Line<'a> {
     asker: Connection,
     stream: Box<dyn Stream>,
     scanner: ReplyScanner,
-    /// What has come, and how much of it was read.
+    /// The receive buffer. Bytes before `start` are consumed.
     bytes: Vec<u8>,
     start: usize,
     heard: Instant,
@@ -228,11 +231,11 @@ impl Line<'_> {
     }
 
     fn broken(&self, why: impl Display) -> Failure {
-        Failure::unreachable(format!("{} broke off: {why}", self.endpoint))
+        Failure::unreachable(format!("lost the stream from {}: {why}", self.endpoint))
     }
 
     fn refusal(&self, error: &str) -> Failure {
-        let text = format!("{} cannot be followed: {error}", self.endpoint);
+        let text = format!("cannot replicate from {}: {error}", self.endpoint);
         let may_pass =
             is_transient(error) || is_redirect(error) || error.starts_with("NOMASTERLINK");
         if may_pass { Failure::unreachable(text) } else { Failure::refused(text) }
@@ -245,27 +248,28 @@ impl Line<'_> {
         said.map_err(|error| self.broken(error))
     }
 
-    /// Waits for more, but not for long.
+    /// Reads more data, waiting at most `time`. Fails if the stream is closed, idle for too long or
+    /// from a former leader.
     async fn read_within(&mut self, time: Duration) -> Outcome {
         if self.endpoint != self.source.endpoint() {
-            return Err(self.broken("its shard has another leader"));
+            return Err(self.broken("its shard has a new leader"));
         }
         self.bytes.drain(..self.start);
         self.start = 0;
         self.bytes.reserve(READ_BYTES);
         match timeout(time, self.stream.read_buf(&mut self.bytes)).await {
-            Ok(Ok(0)) => return Err(self.broken("it has closed the connection; see its log")),
+            Ok(Ok(0)) => return Err(self.broken("the server closed the connection; see its log")),
             Ok(Ok(_)) => self.heard = Instant::now(),
             Ok(Err(error)) => return Err(self.broken(error)),
             Err(_) if self.heard.elapsed() >= SILENCE_MAX => {
-                return Err(self.broken("it says nothing any more"));
+                return Err(self.broken("read timed out"));
             }
             Err(_) => {}
         }
         Ok(())
     }
 
-    /// The next thing that it has said, and how long that was.
+    /// Parses the next buffered message and returns it with its length in bytes.
     fn next(&mut self) -> Outcome<Option<(Reply, usize)>> {
         let rest = &self.bytes[self.start..];
         let scanned = self.scanner.scan(rest).map_err(|error| self.broken(error))?;
@@ -275,7 +279,8 @@ impl Line<'_> {
         Ok(Some((said.expect("it was scanned").0, length)))
     }
 
-    /// The next line that is not empty: those are sent while a file is made.
+    /// Reads the next non-empty line. A master sends empty lines as keepalives while it writes the
+    /// RDB file.
     async fn text(&mut self) -> Outcome<String> {
         loop {
             let rest = &self.bytes[self.start..];
@@ -317,16 +322,16 @@ impl Line<'_> {
         let what = header.strip_prefix('$').ok_or_else(|| self.broken(format!("\"{header}\"")))?;
         let mark = what.strip_prefix("EOF:").map(str::as_bytes);
         if mark.is_some_and(|mark| mark.len() != MARK_BYTES) {
-            return Err(self.broken("the mark of its file has another length"));
+            return Err(self.broken("the EOF marker of the RDB file has the wrong length"));
         }
         let mut left = match mark {
             Some(_) => usize::MAX,
-            None => what.parse().map_err(|_| self.broken("a length that is no number"))?,
+            None => what.parse().map_err(|_| self.broken("invalid RDB file length"))?,
         };
         source.received.set(0);
         loop {
             let rest = &self.bytes[self.start..];
-            // The mark may have come in part.
+            // Hold back bytes that may be part of the EOF marker.
             let spared = if mark.is_some() { MARK_BYTES } else { 0 };
             let ready = rest.len().saturating_sub(spared).min(left);
             file.write_all(&rest[..ready]).map_err(unwritten)?;

@@ -28,12 +28,10 @@ pub fn slots_in(ranges: &[SlotRange]) -> impl Iterator<Item = u16> {
     ranges.iter().flat_map(|(first, last)| *first..=*last)
 }
 
-/// A server that has answered.
+/// The state that one server reported.
 #[derive(Debug)]
 pub struct Server {
-    /// Where it is, and its identity.
     pub endpoint: Endpoint,
-    /// Its reply to `INFO`.
     pub facts: Facts,
     /// The slots that it claims. Empty unless it is a master.
     pub slots: Vec<SlotRange>,
@@ -128,7 +126,7 @@ impl Layout {
     }
 }
 
-/// Tracks the [`Layout`] of one side while nodes come and go.
+/// Tracks the [`Layout`] of one side as nodes join and leave.
 #[derive(Debug)]
 pub struct Watcher {
     /// The credentials for this side.
@@ -149,7 +147,7 @@ impl Watcher {
         server.facts.check_master(seed)?;
         if server.facts.number("loading") != 0 {
             return Err(Failure::refused(format!(
-                "{seed} is loading its data; wait until it serves"
+                "{seed} is still loading its data; try again when it has finished"
             )));
         }
         if server.assigned.is_empty() {
@@ -166,7 +164,7 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// The same, for a command that needs every master now.
+    /// Like [`Self::open`], but fails unless every assigned slot has a reachable master.
     pub async fn open_served(seed: &Endpoint, login: &Login) -> Outcome<Watcher> {
         let watcher = Watcher::open(seed, login).await?;
         match &watcher.layout.unsettled {

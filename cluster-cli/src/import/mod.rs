@@ -1,17 +1,17 @@
-//! `cluster-cli import` and `export`: a Redis or Valkey that is in use moves into a cluster, and its clients
-//! after it; and the way back is kept open.
+//! `cluster-cli import` and `export`: live migration from Redis or Valkey into a cluster, and the
+//! reverse copy that allows a rollback.
 //!
-//! Both copy values. What changes at the source is learnt by its name only ([`follow`]), and then the value is
-//! read anew, and replaces what the target has.
+//! Both copy values instead of replaying commands. Only the names of changed keys are taken from
+//! the source ([`follow`]); each value is then read again and replaces the target's.
 //!
 //! ```text
 //!          ┌─ all keys, as a file or one by one ───────┐
 //!  source ─┤                                           ├─▶ RESTORE or DEL ─▶ target
-//!          └─ names of what changes ─▶ changes ─▶ DUMP ┘
+//!          └─ changed key names ─▶ dirty set ─▶ DUMP ──┘
 //! ```
 //!
-//! So nothing is done twice, whatever breaks off and begins again; a write may concern keys of any slots; and
-//! a key that changes a thousand times a second is copied as often as there is time.
+//! Copying is therefore idempotent across interruptions, a write may involve keys of any slots, and
+//! changes to a hot key are coalesced.
 //!
 //! Topology changes follow from three rules:
 //!
@@ -93,20 +93,21 @@ pub async fn export(args: &Export) -> Outcome {
     let keys: u64 = target.layout.masters().map(|master| master.facts.key_count()).sum();
     if keys > 0 && !args.replace {
         return Err(Failure::refused(format!(
-            "{} has {}; add --replace to overwrite those of the same names and keep the others",
+            "{} has {}; add --replace to overwrite existing keys with the same names and keep \
+             the others",
             args.target,
             counted(keys, "key")
         )));
     }
     if keys > 0 {
-        confirm("Overwrite keys of the same names?", args.consent.yes)?;
+        confirm("Overwrite existing keys with the same names?", args.consent.yes)?;
     }
     let end = if args.once { End::WhenCopied } else { End::Interrupt };
     let sides = (source, target);
     copy(sides, writer, &args.selection, (end, !args.replace), args.output.json).await
 }
 
-/// Who has which slots where keys are to go. A server without a cluster has them all.
+/// Returns the target's slot ownership. A server without cluster mode owns all slots.
 async fn view_of(address: &Endpoint, login: &Login) -> Outcome<View> {
     let mut server = Connection::open_as(address, login).await?;
     let facts = facts(&mut server).await?;
@@ -114,7 +115,7 @@ async fn view_of(address: &Endpoint, login: &Login) -> Outcome<View> {
         return server.view().await;
     }
     if facts.text("role") == "slave" {
-        return Err(Failure::refused(format!("{address} is a replica, which takes no writes")));
+        return Err(Failure::refused(format!("{address} is a replica and does not accept writes")));
     }
     let member = Member {
         id: String::new(),
@@ -167,7 +168,7 @@ async fn copy(
         }));
         return Ok(());
     }
-    say(format_args!("copied {}, and {} since", counted(keys, "key"), counted(changes, "change")));
+    say(format_args!("copied {}, followed by {}", counted(keys, "key"), counted(changes, "change")));
     if let Some((switched, name)) = switched.zip(name) {
         say(switched.summary(&name));
     }
@@ -190,14 +191,14 @@ async fn interrupt(end: End, control: &Control) {
     }
 }
 
-/// Says what would be copied.
+/// Prints what would be copied, for `--dry-run`.
 fn describe(source: &Watcher, selection: &Selection, target: &Address) {
     for master in source.layout.masters() {
         say(format_args!(
             "{}: {}, {}{}, {} of memory, to {target}",
             master.endpoint,
             master.facts.version(),
-            if selection.is_partial() { "a part of " } else { "" },
+            if selection.is_partial() { "a subset of " } else { "" },
             counted(master.facts.key_count(), "key"),
             bytes(master.facts.number("used_memory")),
         ));

@@ -1,4 +1,5 @@
-//! `cluster-cli compare`: reads on two sides, one of which follows the other, and tells what differs.
+//! `cluster-cli compare`: samples keys on a source and on the cluster that replicates it, and
+//! reports differences.
 
 use std::time::Duration;
 
@@ -23,14 +24,12 @@ use crate::{
     writer::Writer,
 };
 
-/// What differs may be on its way. It is looked at so often again …
+/// How often a differing key is checked again, because the difference may be replication lag.
 const LOOKS: usize = 10;
-/// … after this long each time.
 const PAUSE: Duration = Duration::from_millis(300);
-/// So many are named to a person.
+/// The number of differing keys that the text output lists.
 const NAMED_MAX: usize = 20;
 
-/// Runs the command.
 pub async fn run(args: &Compare) -> Outcome {
     let source = Watcher::open_served(&args.source.address, &args.source.login()).await?;
     let own = Login::own(args.access.password.as_deref());
@@ -68,7 +67,7 @@ pub async fn run(args: &Compare) -> Outcome {
         return Ok(());
     }
     let keys = counted(differing.len() as u64, "key");
-    Err(Failure::new(Code::Broken, format!("{keys} with another value in {}", args.node)))
+    Err(Failure::new(Code::Broken, format!("{keys} with a different value in {}", args.node)))
 }
 
 fn tell(equal: u64, differing: &[Named], is_json: bool) {
@@ -77,7 +76,7 @@ fn tell(equal: u64, differing: &[Named], is_json: bool) {
         let named = named.map(|(db, key)| json!({ "database": db, "key": key }));
         return say(json!({ "equal": equal, "differing": named.collect::<Vec<_>>() }));
     }
-    say(format_args!("{} on both sides gave the same", counted(equal, "read")));
+    say(format_args!("{} matched on both sides", counted(equal, "read")));
     for (db, key) in named.take(NAMED_MAX) {
         say(format_args!("differs: {key} (database {db})"));
     }

@@ -17,7 +17,7 @@ use crate::{
     wire::Connection,
 };
 
-/// How long a server may take for a command: it may be busy, or make a copy of itself.
+/// The reply timeout for a source, which may be busy or forking.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reports from the followers of all sources to the copier.
@@ -64,7 +64,7 @@ pub enum Position {
 /// A Redis master, or a Quoris shard at its current leader.
 #[derive(Debug)]
 pub struct Source {
-    /// Where it is now.
+    /// The current address, which changes with the shard's leader.
     pub endpoint: RefCell<Endpoint>,
     /// The slots whose keys are read from it.
     pub slots: RefCell<Slots>,
@@ -93,7 +93,6 @@ impl Source {
         }
     }
 
-    /// Where it is now.
     pub fn endpoint(&self) -> Endpoint {
         self.endpoint.borrow().clone()
     }
@@ -108,7 +107,7 @@ impl Source {
         *self.position.borrow() != Position::None
     }
 
-    /// Any of its keys may have changed unnoticed.
+    /// Invalidates all slots of this source, because changes may have been missed.
     pub fn lose_track(&self) {
         self.snapshot.replace(Snapshot::Unused);
         self.inbox.changes.borrow_mut().invalidate(&self.slots.borrow());

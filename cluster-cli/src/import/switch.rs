@@ -1,5 +1,5 @@
-//! The change-over: the old server takes no writes any more, the cluster gets the last of them, and both
-//! are compared before anybody is sent away.
+//! The cutover: pauses writes on the source, copies the remaining changes, and compares both sides
+//! before clients are told to switch.
 
 use std::time::Duration;
 
@@ -13,44 +13,44 @@ use crate::{
     wire::{Connection, Read as _},
 };
 
-/// How long clients that write are kept waiting at most …
+/// The duration of `CLIENT PAUSE WRITE`, and so the longest that writers wait.
 const PAUSE: Duration = Duration::from_secs(30);
-/// … and when it is given up, so that they can go on.
+/// The cutover is abandoned after this long, well before the pause ends.
 const CUT_OVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Makes a server refuse every write: no server has that many replicas. A lag of 0 would disable the check.
 const CLOSED: [(&str, &str); 2] =
     [("min-replicas-max-lag", "10"), ("min-replicas-to-write", "2147483647")];
 
-/// What came of it.
+/// The result of a successful cutover.
 #[derive(Clone, Copy, Debug)]
 pub struct Switched {
-    /// How many keys were compared, and found equal.
+    /// The number of keys compared, all of which were equal.
     pub compared: u64,
-    /// How long writes have waited.
+    /// How long writes were paused.
     paused: Duration,
-    /// The old server refuses writes for good.
+    /// Whether the source was configured to reject writes.
     pub is_closed: bool,
 }
 
 impl Switched {
-    /// What to do now.
+    /// Formats the result and the operator's next step.
     pub fn summary(&self, source: &Address) -> String {
         let (compared, paused) = (counted(self.compared, "key"), self.paused.as_millis());
         let closed = if self.is_closed {
             format!(
-                "{source} refuses writes from now on; CONFIG SET min-replicas-to-write 0 takes that back"
+                "{source} now rejects writes; to undo that, run CONFIG SET \
+                 min-replicas-to-write 0"
             )
         } else {
-            format!("{source} could not be told to refuse writes: stop it now")
+            format!("{source} could not be configured to reject writes: stop it now")
         };
         format!(
-            "changed over: writes waited for {paused} ms, {compared} compared and equal\n{closed}\nsend \
-             clients to the cluster"
+            "cutover complete: writes were paused for {paused} ms, {compared} compared and equal\n{closed}\npoint clients at the cluster"
         )
     }
 }
 
-/// A node of the source during the cut-over.
+/// A node of the source during the cutover.
 struct Held {
     server: Connection,
     is_master: bool,
@@ -59,7 +59,7 @@ struct Held {
 }
 
 impl Held {
-    /// Returns false if the server does not allow it.
+    /// Configures the server to reject writes. Returns `false` if it does not allow that.
     async fn close(&mut self) -> bool {
         for (name, value) in CLOSED {
             let old = self.server.call(&["CONFIG", "GET", name]).await;
@@ -81,9 +81,9 @@ impl Held {
 }
 
 impl Copier<'_> {
-    /// Changes over, or leaves the source as it was.
+    /// Performs the cutover, or leaves the source as it was.
     pub async fn switch(&mut self) -> Outcome<Attempt<Switched>> {
-        self.progress.step("changing over");
+        self.progress.step("cutting over");
         let mut held = Vec::new();
         let switched = retryable(self.try_switch(&mut held).await).map(Result::flatten);
         let has_switched = matches!(switched, Ok(Ok(_)));
@@ -141,12 +141,12 @@ impl Copier<'_> {
         }
         for master in self.source.layout.servers.iter().filter(|server| is_master(server)) {
             if !held.iter().any(|it| it.is_master && it.server.endpoint() == master.endpoint) {
-                return Ok(Err(format!("{} became a master during the cut-over", master.endpoint)));
+                return Ok(Err(format!("{} became a master during the cutover", master.endpoint)));
             }
         }
         let paused = began.elapsed();
         if !is_closed && paused >= PAUSE {
-            return Err(too_slow("the pause has ended"));
+            return Err(too_slow("the write pause has expired"));
         }
         Ok(Ok(Switched { compared, paused, is_closed }))
     }
@@ -165,7 +165,7 @@ impl Copier<'_> {
         }
         self.readers.values().for_each(|reader| reader.source.lose_track());
         let hint = "a master may hold keys of slots that it does not own";
-        Some(format!("the cluster has fewer keys than the old server ({hint})"))
+        Some(format!("the cluster has fewer keys than the source ({hint})"))
     }
 
     /// Returns how many keys were compared.
@@ -176,7 +176,8 @@ impl Copier<'_> {
             let found = compare::sample(&mut server, self.selection, &mut self.writer).await?;
             if let Some((db, key)) = found.differing.first() {
                 return Err(Failure::unfinished(format!(
-                    "the cluster has another value of {} (database {db}); clients go on with the old server",
+                    "the cluster has a different value for {} (database {db}); clients stay \
+                     on the source",
                     key.escape_ascii()
                 )));
             }
@@ -188,6 +189,6 @@ impl Copier<'_> {
 
 fn too_slow(obstacle: &str) -> Failure {
     Failure::unfinished(format!(
-        "{obstacle}; clients go on with the old server. Run it again when there is less to do"
+        "{obstacle}; clients stay on the source. Retry when the write load is lower"
     ))
 }

@@ -52,7 +52,7 @@ pub struct Reader {
     follower: JoinHandle<()>,
     /// With its selected database.
     link: Option<(Connection, u16)>,
-    /// The server has `PEXPIRETIME` (Redis 7.0), so deadlines are copied exactly.
+    /// The server has `PEXPIRETIME` (Redis 7.0), so expiration times are copied exactly.
     has_deadlines: bool,
 }
 
@@ -248,8 +248,8 @@ impl Copier<'_> {
         Ok(count)
     }
 
-    /// Has the source convert a payload to the format of Redis 7.0. Returns the requests that restore the
-    /// TTLs of hash fields, which that format cannot hold.
+    /// Converts a payload to the format of Redis 7.0, using `CLUSTER DOWNGRADE` on the source.
+    /// Returns the requests that restore the TTLs of hash fields, which that format cannot hold.
     async fn downgrade(
         &mut self,
         origin: &Named,
@@ -258,7 +258,7 @@ impl Copier<'_> {
     ) -> Outcome<Vec<Request>> {
         let owner = self.owners[usize::from(key_slot(&origin.1).get())].as_deref();
         let reader =
-            owner.and_then(|owner| self.readers.get_mut(owner)).expect("it was read there");
+            owner.and_then(|owner| self.readers.get_mut(owner)).expect("the key was just read from this owner");
         let (mut server, selected) = match reader.link.take() {
             Some(link) => link,
             None => (reader.source.connect().await?, 0),

@@ -1,4 +1,4 @@
-//! `cluster-cli jobs`: the moves of slots, which the cluster carries out by itself.
+//! `cluster-cli jobs`: lists and controls slot migrations, which the cluster runs on its own.
 
 pub mod job;
 pub mod watch;
@@ -19,7 +19,6 @@ use crate::{
     view::{View, slot_count},
 };
 
-/// Runs one of its subcommands.
 pub async fn run(args: &Jobs) -> Outcome {
     match &args.command {
         None => print(&args.target).await,
@@ -32,7 +31,7 @@ pub async fn run(args: &Jobs) -> Outcome {
             };
             let ended = watch(&mut client, &ids, chosen.target.output.json).await?;
             if !chosen.target.output.json {
-                say("all of them have ended");
+                say("all migrations have finished");
             }
             conclude(&ended)
         }
@@ -53,7 +52,7 @@ async fn print(target: &ClusterTarget) -> Outcome {
     if target.output.json {
         say(json!({ "jobs": jobs }));
     } else if jobs.is_empty() {
-        say("no slots have moved yet, and none are moving");
+        say("no active or recent slot migrations");
     } else {
         show(table(&jobs, &client.view().await?));
     }
@@ -69,7 +68,7 @@ async fn change(picked: &Picked, verb: &str, done: &str) -> Outcome {
     if picked.target.output.json {
         say(json!({ done: ids }));
     } else if ids.is_empty() {
-        say("no slots are moving");
+        say("no active slot migrations");
     } else {
         ids.iter().for_each(|id| say(format_args!("{done} {id}")));
     }
@@ -80,16 +79,16 @@ fn active(jobs: &[Job]) -> Vec<String> {
     jobs.iter().filter(|job| !job.has_ended()).map(|job| job.id.clone()).collect()
 }
 
-/// The ids that begin with these texts, each of which must mean one job.
+/// Resolves ID prefixes to job IDs. Each prefix must match exactly one job.
 fn find(jobs: &[Job], names: &[String]) -> Outcome<Vec<String>> {
     let find = |name: &String| {
         let mut found = jobs.iter().filter(|job| job.id.starts_with(name.as_str()));
         match (found.next(), found.next()) {
             (Some(job), None) => Ok(job.id.clone()),
             (None, _) => Err(Failure::refused(format!(
-                "there is no job {name}; `cluster-cli jobs` lists them"
+                "unknown job {name}; `cluster-cli jobs` lists the jobs"
             ))),
-            _ => Err(Failure::refused(format!("{name:?} is the beginning of several jobs"))),
+            _ => Err(Failure::refused(format!("{name:?} is an ambiguous job ID prefix"))),
         }
     };
     names.iter().map(find).collect()

@@ -1,5 +1,5 @@
-//! Shows how far jobs are until they have ended. They go on without anybody who
-//! watches, so whoever has seen enough leaves with Ctrl-C.
+//! Shows the progress of migration jobs until they finish. Ctrl-C stops watching; the jobs
+//! continue.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::{
 
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Returns the jobs of these ids when all have ended. As JSON, a line tells of each look.
+/// Polls the given jobs until all have finished, and returns them. With `as_json`, prints one line
+/// per poll.
 pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> Outcome<Vec<Job>> {
     let mut progress = Progress::new(as_json);
     let watched = async {
@@ -28,7 +29,7 @@ pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> Outcom
             if as_json {
                 say(json!({ "jobs": jobs }));
             }
-            // The cluster forgets old jobs, but none that has not ended.
+            // The cluster drops old jobs from its history, but never an active one.
             if jobs.iter().all(Job::has_ended) {
                 return Ok(jobs);
             }
@@ -38,24 +39,26 @@ pub async fn watch(client: &mut Client, ids: &[String], as_json: bool) -> Outcom
     let outcome = tokio::select! {
         outcome = watched => outcome,
         _ = ctrl_c() => Err(Failure::unfinished(
-            "the cluster goes on by itself; `cluster-cli jobs watch` shows how far it is",
+            "the migration continues in the background; follow it with `cluster-cli jobs \
+             watch`",
         )),
     };
     progress.finish();
     outcome
 }
 
-/// Says what became of some jobs that have ended.
+/// Fails if any of the finished jobs was cancelled.
 pub fn conclude(jobs: &[Job]) -> Outcome {
     let Some(job) = jobs.iter().find(|job| job.state == State::Cancelled) else { return Ok(()) };
-    let reason = if job.last_error.is_empty() { "somebody cancelled it" } else { &job.last_error };
+    let reason = if job.last_error.is_empty() { "cancelled on request" } else { &job.last_error };
     Err(Failure::unfinished(format!(
-        "job {} ended without moving its slots: {reason}; they are served where they were",
+        "job {} ended without migrating its slots: {reason}; the source shard still serves \
+         them",
         job.id
     )))
 }
 
-/// How much of some jobs is done, by slots.
+/// Returns the overall progress from 0 to 1, weighted by slot count.
 fn part(jobs: &[Job]) -> f64 {
     let done = |job: &Job| job.part() * slots_of([job]) as f64;
     let total = slots_of(jobs) as f64;

@@ -1,4 +1,4 @@
-//! `cluster-cli log events`: what has happened in the cluster, as all of its nodes tell it.
+//! `cluster-cli log events`: merges and prints the event logs of all nodes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,12 +13,12 @@ use crate::{
     wire::{Connection, Read},
 };
 
-/// Between two looks with `--follow`.
+/// The poll interval of `--follow`.
 const PERIOD: Duration = Duration::from_secs(1);
-/// So many are shown if nothing is said about which.
+/// The number of events shown without `--since`.
 const COUNT: usize = 100;
 
-/// Prints them, oldest first, and with `--follow` goes on.
+/// Prints the events, oldest first. With `--follow`, keeps polling for new ones.
 pub async fn run(args: &Events) -> Outcome {
     let password = args.access.password.as_deref();
     let mut seed = Connection::open(&args.node, password).await?;
@@ -50,15 +50,15 @@ pub async fn run(args: &Events) -> Outcome {
     }
 }
 
-/// The cluster's clock: the tool's own may be another.
+/// Returns a node's clock in Unix milliseconds. The local clock may differ from the cluster's.
 pub async fn now_ms(node: &mut Connection) -> Outcome<u64> {
     let time = node.call(&["TIME"]).await?;
     let part = |at: usize| time.items().get(at)?.text()?.parse::<u64>().ok();
     let ms = part(0).zip(part(1)).map(|(seconds, micros)| seconds * 1000 + micros / 1000);
-    ms.ok_or_else(|| Failure::refused("the node's answer to TIME is no time"))
+    ms.ok_or_else(|| Failure::refused("the node sent a malformed reply to TIME"))
 }
 
-/// Every node of the cluster, and how far it has told its story.
+/// All nodes of the cluster, each with its read position.
 struct Nodes<'a> {
     password: Option<&'a str>,
     since_ms: Option<u64>,
@@ -68,14 +68,14 @@ struct Nodes<'a> {
 #[derive(Default)]
 struct Node {
     connection: Option<Connection>,
-    /// The last event that it has told.
+    /// The ID of the last event received.
     last: Option<(u64, u64)>,
-    /// It has not answered, and that was said.
+    /// The last request failed, and that has been reported.
     is_missing: bool,
 }
 
 impl Nodes<'_> {
-    /// Adds those that this node knows.
+    /// Adds the members of this node's view.
     async fn meet(&mut self, node: &mut Connection) -> Outcome {
         for member in node.view().await?.members() {
             // Replaces the key as well: the address may belong to a new member.
@@ -85,7 +85,7 @@ impl Nodes<'_> {
         Ok(())
     }
 
-    /// Adds those that have joined since.
+    /// Adds the nodes that have joined since the last poll.
     async fn meet_newcomers(&mut self) {
         let known = self.all.iter_mut().find(|(_, node)| node.connection.is_some());
         let known =
@@ -97,7 +97,7 @@ impl Nodes<'_> {
         }
     }
 
-    /// What is new on any of them. One that does not answer is told of once, on the side.
+    /// Fetches new events from all nodes. An unreachable node is reported once, on standard error.
     async fn ask(&mut self) -> Vec<Event> {
         let (password, since_ms) = (self.password, self.since_ms);
         let asked = self.all.iter_mut().map(async |(address, node)| {
@@ -105,7 +105,7 @@ impl Nodes<'_> {
             if let Err(failure) = &told
                 && !node.is_missing
             {
-                tell(format_args!("cluster-cli: without the events of {address}: {failure}"));
+                tell(format_args!("cluster-cli: skipping the events of {address}: {failure}"));
             }
             node.is_missing = told.is_err();
             told.unwrap_or_default()
@@ -132,7 +132,8 @@ impl Node {
         self.connection = Some(connection);
         let events = reply.items().iter().map(|event| Event::read(event, address));
         let mut events = events.collect::<Option<Vec<_>>>().ok_or_else(|| {
-            Failure::refused("its answer to CLUSTER EVENTS cannot be read; is it of this release?")
+            Failure::refused("cannot parse the reply to CLUSTER EVENTS; check that the node runs the same \
+             release")
         })?;
         events.retain(|event| Some(event.id) > self.last);
         self.last = events.iter().map(|event| event.id).max().max(self.last);

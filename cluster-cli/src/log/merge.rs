@@ -1,4 +1,4 @@
-//! Events of many nodes as one story.
+//! Merges the events of all nodes into one timeline without duplicates.
 
 use std::collections::VecDeque;
 
@@ -8,28 +8,28 @@ use serde_json::{Value, json};
 use super::time;
 use crate::{address::Address, wire::Read};
 
-/// Nodes notice the same thing within this time of each other, or it is another thing.
+/// Identical events from different nodes within this window count as one.
 const APART_MS_MAX: u64 = 10_000;
 
-/// Something that a node has noted.
+/// One entry of a node's event log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
     /// Milliseconds since the Unix epoch, by that node's clock.
     pub at_ms: u64,
-    /// Its place among those of the node.
+    /// The event's ID within that node's log: time and sequence number.
     pub id: (u64, u64),
-    /// Who noted it.
+    /// The node that logged the event.
     pub node: Address,
-    /// The line for people.
+    /// The human-readable description.
     pub text: String,
-    /// Whether other nodes note the same.
+    /// Whether other nodes log the same event.
     is_shared: bool,
-    /// All of it.
+    /// The structured form of the event.
     details: Value,
 }
 
 impl Event {
-    /// One element of a reply to `CLUSTER EVENTS`.
+    /// Parses one element of a reply to `CLUSTER EVENTS`.
     pub fn read(reply: &Reply, node: &Address) -> Option<Self> {
         let text = |name: &str| reply.field(name)?.text();
         let id = text("id")?;
@@ -44,13 +44,13 @@ impl Event {
         })
     }
 
-    /// For a person, whose terminal must not obey what a client has put into a directive.
+    /// Formats the event as text. Control characters are replaced, because clients can inject them
+    /// through directive values.
     pub fn line(&self) -> String {
         let text = self.text.replace(char::is_control, " ");
         format!("{}  {}  {text}", time::format(self.at_ms), self.node)
     }
 
-    /// For a program.
     pub fn document(&self) -> Value {
         json!({
             "time": time::format(self.at_ms),
@@ -61,7 +61,8 @@ impl Event {
         })
     }
 
-    /// What it has in common with another node's account: everything but how long it took.
+    /// Returns the key by which duplicates are recognized: the details without durations. `None`
+    /// for events that are not shared.
     fn fact(&self) -> Option<Value> {
         let mut fact = self.details.clone();
         fact.as_object_mut()?.retain(|name, _| !name.ends_with("_ms"));
@@ -69,14 +70,14 @@ impl Event {
     }
 }
 
-/// Leaves out what another node has told already.
+/// Drops events that another node has already reported.
 #[derive(Debug, Default)]
 pub struct Merge {
     told: VecDeque<(u64, Value)>,
 }
 
 impl Merge {
-    /// Those that are news, in the order of their times.
+    /// Sorts events by time and returns those that are not duplicates.
     pub fn take(&mut self, mut events: Vec<Event>) -> Vec<Event> {
         events.sort_by(|one, other| {
             (one.at_ms, &one.node, one.id).cmp(&(other.at_ms, &other.node, other.id))
@@ -132,7 +133,7 @@ mod tests {
             event(3, 20_000, lost, true),
         ]);
         assert_eq!(times(&news), [1000, 5000, 20_000]);
-        // One node was slow to tell.
+        // One node reports the event late.
         assert_eq!(times(&merge.take(vec![event(2, 20_500, lost, true)])), [0; 0]);
     }
 

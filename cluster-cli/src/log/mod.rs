@@ -1,4 +1,4 @@
-//! `cluster-cli log`: what the nodes have written down.
+//! `cluster-cli log`: inspects the cluster's event logs and a shard's AOF segments.
 
 mod events;
 mod merge;
@@ -9,7 +9,6 @@ mod time;
 pub use self::{events::now_ms, time::Since};
 use crate::{args::LogCommand, failure::Outcome};
 
-/// Runs one of its subcommands.
 pub async fn run(command: &LogCommand) -> Outcome {
     match command {
         LogCommand::Events(args) => events::run(args).await,

@@ -1,4 +1,4 @@
-//! `cluster-cli log prune`: deletes from an archive what nobody needs who has a certain backup.
+//! `cluster-cli log prune`: deletes the archived segments that a given backup makes unnecessary.
 
 use std::sync::Arc;
 
@@ -14,7 +14,6 @@ use crate::{
     table::counted,
 };
 
-/// Runs the command.
 pub fn run(args: &Prune) -> Outcome {
     let mut removed = 0;
     // The archive may be the only copy of what a damaged backup lacks.

@@ -1,5 +1,5 @@
-//! `cluster-cli log print`, `verify` and `follow`: the log of a shard as it stands in a node's data
-//! directory, whether the node runs or not. The files are only read.
+//! `cluster-cli log print`, `verify` and `follow`: read a shard's log from a data directory. They
+//! never write, so the node may be running.
 
 use std::{
     path::{Path, PathBuf},
@@ -21,18 +21,17 @@ use crate::{
     wire::Read,
 };
 
-/// How often it is looked for new entries.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// More of a word is not shown.
+/// Longer arguments are truncated in the text output.
 const WORD_BYTES_MAX: usize = 200;
 
-/// Prints what is there.
+/// Prints the existing entries.
 pub fn print(args: &Segments) -> Outcome {
     read(&mut open(&args.dir)?, |item| show(&item, args))
 }
 
-/// Prints what is there, and then what is added, until Ctrl-C.
+/// Prints the existing entries and then new ones, until Ctrl-C.
 pub async fn follow(args: &Segments) -> Outcome {
     let mut tail = open(&args.dir)?;
     loop {
@@ -41,7 +40,7 @@ pub async fn follow(args: &Segments) -> Outcome {
     }
 }
 
-/// Checks every record as a node would that starts.
+/// Validates every record, as a node does at startup.
 pub fn verify(args: &Verify) -> Outcome {
     let (mut count, mut first, mut last) = (0, None, None);
     read(&mut open(&args.dir)?, |item| {
@@ -54,14 +53,14 @@ pub fn verify(args: &Verify) -> Outcome {
     if args.output.json {
         say(json!({ "records": count, "first": first, "last": last }));
     } else if let (Some(first), Some(last)) = (first, last) {
-        say(format_args!("{}, from index {first} to {last}", counted(count, "good record")));
+        say(format_args!("{}, from index {first} to {last}", counted(count, "valid record")));
     } else {
         say("the log is empty");
     }
     Ok(())
 }
 
-/// Takes a data directory, or the directory of the log in it.
+/// Opens the log, given either a data directory or the log directory itself.
 fn open(dir: &Path) -> Outcome<LogTail> {
     let inner: PathBuf = dir.join("aof");
     let dir = if inner.is_dir() { inner } else { dir.to_owned() };
@@ -95,14 +94,14 @@ fn lines(item: &LogItem) -> Vec<String> {
     let record = match item {
         LogItem::Record(record) => record,
         LogItem::Truncated { from } => {
-            return vec![format!("{from}  void from here on: another leader did not have it")];
+            return vec![format!("{from}  truncated from this index: a new leader did not have these entries")];
         }
     };
     let Record { index, term, stamp, .. } = record;
     let start = format!("{index}  term {term}  ");
     match record.kind {
         RecordKind::Blank => vec![start + "no-op (new leader or health probe)"],
-        RecordKind::Membership => vec![start + "the members of the shard"],
+        RecordKind::Membership => vec![start + "membership change"],
         RecordKind::Batch => {
             let start = start + &time::format(stamp.now_ms) + "  ";
             let commands = commands(&record.payload);
@@ -131,7 +130,7 @@ fn document(item: &LogItem) -> Value {
     }
 }
 
-/// The commands of a payload: requests, which have the form of replies.
+/// Splits a payload into commands. Requests are RESP arrays, so the reply parser can read them.
 fn commands(mut payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
     let mut commands = Vec::new();
     while let Ok(Some((request, len))) = Reply::parse(payload) {
@@ -142,7 +141,7 @@ fn commands(mut payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
     commands
 }
 
-/// A command as it could be typed, but for long words.
+/// Formats a command as it would be typed, truncating long arguments.
 fn spell(words: &[Vec<u8>]) -> String {
     let word = |word: &Vec<u8>| {
         let shown = &word[..word.len().min(WORD_BYTES_MAX)];

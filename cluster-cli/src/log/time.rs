@@ -1,14 +1,14 @@
-//! Times as people write and read them, always in UTC: nodes may be anywhere.
+//! Parses and formats times. They are always UTC, because nodes may be in different time zones.
 
 use std::str::FromStr;
 
 pub use quoris_storage::utc::format;
 use quoris_storage::utc::{DAY_MS, parse};
 
-/// A moment that somebody looks back to.
+/// A point in time given on the command line, relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
-    /// So many milliseconds ago.
+    /// This many milliseconds before now.
     Ago(u64),
     /// Milliseconds since the Unix epoch.
     At(u64),
@@ -27,10 +27,12 @@ impl Since {
 impl FromStr for Since {
     type Err = String;
 
-    /// `90s`, `15m`, `2h`, `7d`; a time as it is printed, or the beginning of one, from the day on.
+    /// Accepts `90s`, `15m`, `2h`, `7d`, or a timestamp as printed, whose time of day may be
+    /// shortened or omitted.
     fn from_str(text: &str) -> Result<Self, String> {
         let parsed = ago(text).map(Self::Ago).or_else(|| parse(text).map(Self::At));
-        parsed.ok_or_else(|| "write 90s, 15m, 2h or 7d, or 2026-01-31T12:30 (UTC)".into())
+        parsed.ok_or_else(|| "expected a duration such as 90s, 15m, 2h or 7d, or a UTC time such as \
+         2026-01-31T12:30".into())
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
 
 pub const COMMAND: [&str; 2] = ["CLUSTER", "DEPARTURES"];
 
-/// A node that is to leave or has left.
+/// A node that is being removed or has been removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaver {
     pub id: String,

@@ -1,9 +1,8 @@
-//! Bringing empty nodes into a cluster that works.
+//! Adds empty nodes to a running cluster.
 //!
-//! The cluster records a node and answers with an invitation, which the tool hands
-//! to the node itself. From then on the leader of the shard looks after it: it
-//! copies the state, and lets it vote once it has caught up. Each step may be
-//! taken again, so a command that was interrupted is simply run once more.
+//! The cluster records the node and returns an invitation, which `cluster-cli` passes to the node.
+//! The shard's leader then replicates its state to the node, and promotes it to voter once it has
+//! caught up. Every step is idempotent, so an interrupted command can be rerun.
 
 use std::time::Duration;
 
@@ -24,19 +23,19 @@ use crate::{
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
-/// How long a node may take to let itself be invited.
+/// How long delivering an invitation is retried.
 const INVITED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Where a node is to belong.
+/// The shard that a node joins.
 #[derive(Clone, Copy, Debug)]
 pub enum Home<'a> {
-    /// To the shard of this id.
+    /// The existing shard with this ID.
     Shard(&'a str),
-    /// To a shard that begins with it.
+    /// A new shard, with this node as its first member.
     New,
 }
 
-/// Brings one node in. It then begins to catch up.
+/// Invites one node, which then starts to catch up.
 pub async fn invite(client: &mut Client, node: &Recruit, home: Home<'_>) -> Outcome {
     if node.has_joined() {
         return Ok(());
@@ -46,8 +45,8 @@ pub async fn invite(client: &mut Client, node: &Recruit, home: Home<'_>) -> Outc
     }
     deliver_plan(client, node, home).await.map_err(|failure| {
         Failure::unfinished(format!(
-            "the cluster expects {}, but that did not take its invitation ({failure}); run the \
-             command again",
+            "{} was added to the cluster but did not accept its invitation ({failure}); run \
+             the command again",
             node.address
         ))
     })
@@ -82,13 +81,13 @@ pub async fn deliver_plan(client: &mut Client, node: &Recruit, home: Home<'_>) -
     }
 }
 
-/// Whether asking again would not help. A shard's first leader is in office a moment before that is
-/// on record, and until then nobody can join it.
+/// Whether a retry is pointless. A new shard rejects members for a moment, until its first leader
+/// is recorded in the topology.
 fn is_final(failure: &Failure) -> bool {
-    failure.code == Code::Refused && !failure.to_string().contains("has had no leader yet")
+    failure.code == Code::Refused && !failure.to_string().contains("has not elected its first leader")
 }
 
-/// Has the cluster seal an invitation for the node, and gives it that.
+/// Gets an invitation sealed for the node from the cluster, and sends it to the node.
 async fn introduce(client: &mut Client, node: &Recruit, invite: &[&str]) -> Outcome {
     let mut newcomer = Connection::open(&node.endpoint(), client.password()).await?;
     let key = ask_for_key(&mut newcomer).await?;
@@ -96,7 +95,7 @@ async fn introduce(client: &mut Client, node: &Recruit, invite: &[&str]) -> Outc
     take(&mut newcomer, &invitation.text().unwrap_or_default()).await
 }
 
-/// Returns when all of these nodes hold what their shards hold, and vote.
+/// Waits until all these nodes have caught up and vote in their shards.
 pub async fn wait_until_in(
     client: &mut Client,
     nodes: &[Recruit],
@@ -120,23 +119,23 @@ pub async fn wait_until_in(
         };
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
-                "not all nodes have caught up in time ({missing}); they go on by themselves, see \
-                 `cluster-cli status`"
+                "not all nodes caught up in time ({missing}); they continue in the \
+                 background, see `cluster-cli status`"
             )));
         }
         sleep(POLL_EVERY).await;
     }
 }
 
-/// Whether a node takes itself for a member of the shard that it was invited to, votes there and receives its log.
-/// Before that it is the only node of a shard of its own, and then a learner.
+/// Whether a node sees itself in the shard it was invited to, votes there and receives the log.
+/// Before that it is standalone, and then a learner.
 fn is_in(survey: &Survey, id: &str) -> bool {
     let is_voter = || {
         let report = survey.report(id)?;
         let [meant, own] = [&survey.view, &report.view]
             .map(|view| view.home_of(id).map(|place| &view.shards[place].id));
         let votes = matches!(report.general.get("quoris_role")?.as_str(), "follower" | "leader");
-        // With the topology it has the users of the cluster.
+        // A current topology implies that the node has the cluster's users.
         let is_informed = report.epoch() >= survey.epoch();
         Some(
             votes && is_informed && meant? == own? && number(&report.general, "loading") != Some(1),
@@ -145,7 +144,7 @@ fn is_in(survey: &Survey, id: &str) -> bool {
     is_voter().unwrap_or(false) && survey.is_replicating(id)
 }
 
-/// How many keys a node has, of how many that its leader has.
+/// Returns the key counts of a node and of its leader. The first is capped at the second.
 fn keys(survey: &Survey, id: &str) -> (u64, u64) {
     let count = |id: &str| survey.report(id).map_or(0, |report| report.key_count);
     let leader = survey.view.home_of(id).and_then(|place| survey.view.shards[place].leader());
@@ -171,10 +170,10 @@ mod tests {
         assert!(says("quoris_role", "follower"));
         assert!(!says("loading", "1"));
         assert!(says("loading", "0"));
-        assert!(!is_in(&survey, "stranger"));
+        assert!(!is_in(&survey, "unknown"));
         assert_eq!(keys(&survey, &id), (1500, 1500));
         let newcomer = survey.answers[2].report.as_mut().expect("it answered");
         newcomer.view.shards[0].id = "its own".into();
-        assert!(!is_in(&survey, &id), "it has not taken its invitation yet");
+        assert!(!is_in(&survey, &id), "it has not accepted its invitation yet");
     }
 }

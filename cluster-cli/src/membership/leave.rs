@@ -1,4 +1,4 @@
-//! Taking nodes out of a cluster for good. They may be dead.
+//! Removes nodes from a cluster permanently. The nodes may be down.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::{
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
-/// Takes them out one after the other; the nodes refuse what would cost a shard its majority. When this
-/// returns they may be switched off.
+/// Removes the nodes one at a time. The cluster rejects a removal that would cost a shard its
+/// quorum. When this returns, the nodes can be shut down.
 pub async fn forget(
     client: &mut Client,
     nodes: &[Leaver],
@@ -26,7 +26,7 @@ pub async fn forget(
 ) -> Outcome {
     let mut progress = Progress::new(pace.output.json);
     for node in nodes {
-        progress.step(format!("taking {} out", node.address));
+        progress.step(format!("removing {}", node.address));
         client.part_with(&node.address);
         ask_to_forget(client, node, timeout).await?;
         wait_until_out(client, node, timeout).await?;
@@ -44,10 +44,10 @@ async fn ask_to_forget(client: &mut Client, node: &Leaver, timeout: Duration) ->
         };
         let reason = failure.to_string();
         if reason.contains("forget myself") {
-            // It was known by another name for its address.
+            // The client reached the departing node itself, under another address.
             client.ask_another();
         } else if !reason.contains("takes part in a migration") {
-            // A move that has just been decided is cleaned up first.
+            // Only a migration that has just been decided is worth waiting for.
             return Err(failure);
         }
         if Instant::now() >= deadline {
@@ -67,8 +67,8 @@ async fn wait_until_out(client: &mut Client, node: &Leaver, timeout: Duration) -
         };
         if Instant::now() >= deadline {
             return Err(Failure::unfinished(format!(
-                "{} is still on its way out and has to keep running ({reason}); the cluster goes on \
-                 by itself, see `cluster-cli status`",
+                "the removal of {} is not complete, so keep it running ({reason}); the \
+                 cluster continues in the background, see `cluster-cli status`",
                 node.address
             )));
         }

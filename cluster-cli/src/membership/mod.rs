@@ -1,5 +1,5 @@
-//! Nodes and shards that come and go while the cluster works: `add-node`,
-//! `remove-node`, `replace-node`, `add-shard` and `remove-shard`.
+//! Online membership changes: `add-node`, `remove-node`, `replace-node`, `add-shard` and
+//! `remove-shard`.
 //!
 //! Each command validates all of its arguments before it changes anything, and derives its steps from
 //! the current state of the cluster, so that it can be interrupted at any point and rerun.
@@ -47,7 +47,7 @@ pub async fn add_node(args: &AddNode) -> Outcome {
     let mut client = open(pace).await?;
     let view = client.view().await?;
     let nodes = newcomers(&args.nodes, client.password(), &view).await?;
-    // A node that an earlier, interrupted run has invited stays where that put it.
+    // A node that an earlier, interrupted run has invited keeps its shard.
     let home = |node: &Recruit| view.home_of(&node.id());
     let seats = if let Some(shard) = &args.shard {
         let index = view.shard_place(shard)?;
@@ -101,7 +101,7 @@ pub async fn remove_node(args: &RemoveNode) -> Outcome {
     for node in &nodes {
         if let Some(home) = view.home_of(&node.id) {
             *leaving.entry(home).or_default() += 1;
-            plan.step(format!("{} leaves shard {} for good", node.address, letter(home)));
+            plan.step(format!("{} leaves shard {} permanently", node.address, letter(home)));
         } else {
             plan.step(format!("{} has already been removed", node.address));
         }
@@ -123,7 +123,7 @@ pub async fn remove_node(args: &RemoveNode) -> Outcome {
     done(
         pace,
         &format!(
-            "{} left; stop them, or make them empty nodes with CLUSTER RESET",
+            "{} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes",
             counted(nodes.len() as u64, "node")
         ),
     );
@@ -139,11 +139,11 @@ fn leaver_named(name: &str, view: &View, departures: &Departures) -> Outcome<Lea
     }
 }
 
-/// Refuses a node that is a member of another shard than the one at `place`.
+/// Rejects a node that is already a member of a shard other than the one at `position`.
 fn require_free_for(node: &Recruit, place: usize, view: &View) -> Outcome {
     match view.home_of(&node.id()) {
         Some(home) if home != place => Err(Failure::refused(format!(
-            "{} is a member of shard {} and cannot join shard {}; name an empty node",
+            "{} is a member of shard {} and cannot join shard {}; specify an empty node",
             node.address,
             letter(home),
             letter(place)
@@ -162,7 +162,7 @@ async fn open(pace: &Pace) -> Outcome<Client> {
     let info = fields(&seed.call(&["CLUSTER", "INFO"]).await?);
     if JoinState::of(&info).awaits_join() {
         return Err(Failure::refused(format!(
-            "{} has not joined a cluster; name a member with --node",
+            "{} has not joined a cluster; specify a member with --node",
             pace.node
         )));
     }
@@ -186,8 +186,8 @@ fn listed_node(line: &str) -> Option<Endpoint> {
     Some(Endpoint::joining(Address::new(host, port.parse().ok()?), id.to_owned()))
 }
 
-/// The smallest shards first, hosts and zones apart. Nodes that have joined in an earlier run do not
-/// count as members, so that a rerun makes the same choice.
+/// Chooses a shard for each node: the smallest first, spreading hosts and zones. Nodes that joined
+/// in an earlier run do not count as members, so that a rerun makes the same choice.
 fn choose_seats(nodes: &[Recruit], view: &View) -> Vec<usize> {
     let site =
         |member: &Member| Site { host: member.address.host.clone(), zone: member.zone.clone() };
@@ -201,14 +201,14 @@ fn site_of(node: &Recruit) -> Site {
     Site { host: node.candidate.place.host.clone(), zone: node.zone.clone() }
 }
 
-/// How many nodes each shard has that some join.
+/// Returns the index and resulting size of each shard that gains nodes.
 fn sizes_after(view: &View, seats: &[usize]) -> Vec<(usize, usize)> {
     let joining = |place: usize| seats.iter().filter(|seat| **seat == place).count();
     let places = (0..view.shards.len()).filter(|place| joining(*place) > 0);
     places.map(|place| (place, view.shards[place].members.len() + joining(place))).collect()
 }
 
-/// Waits until the nodes are in, unless nobody wants to.
+/// Waits until the nodes have joined, unless `--detach` is set.
 async fn settle(
     client: &mut Client,
     nodes: &[Recruit],
@@ -232,7 +232,7 @@ fn done(pace: &Pace, text: &str) {
     }
 }
 
-/// What a command is about to do, in words.
+/// The steps that a command is about to take, for the confirmation prompt.
 #[derive(Debug, Default)]
 struct Plan {
     steps: Vec<String>,
@@ -244,18 +244,18 @@ impl Plan {
         self.steps.push(text);
     }
 
-    /// Says what a shard of so many nodes is worth, if that is less than one may think.
+    /// Adds a note for each shard that ends up with an even number of nodes.
     fn notes(&mut self, sizes: &[(usize, usize)]) {
         for (place, size) in sizes.iter().filter(|(_, size)| size.is_multiple_of(2)) {
             let (letter, survives) = (letter(*place), size.saturating_sub(1) / 2);
             self.notes.push(format!(
-                "shard {letter} then has {size} nodes and survives the loss of {survives}, as it \
-                 would with one less"
+                "shard {letter} then has {size} nodes and survives the loss of {survives}, no \
+                 more than with one node fewer"
             ));
         }
     }
 
-    /// Shows it and asks; `false` if it was only to be shown.
+    /// Shows the plan and asks for confirmation. Returns `false` for `--dry-run`.
     fn agree(&self, pace: &Pace) -> Outcome<bool> {
         if pace.consent.dry_run && pace.output.json {
             say(json!({ "steps": self.steps, "notes": self.notes }));
@@ -270,6 +270,6 @@ impl Plan {
         if !pace.output.json {
             lines.iter().for_each(tell);
         }
-        confirm("Go ahead?", pace.consent.yes).map(|()| true)
+        confirm("Proceed?", pace.consent.yes).map(|()| true)
     }
 }

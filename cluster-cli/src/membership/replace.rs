@@ -18,8 +18,8 @@ use crate::{
     view::View,
 };
 
-/// Runs the command. NEW joins first, so that the shard is never smaller than before; only a full
-/// shard makes room first.
+/// NEW joins before OLD is removed, so that the shard never shrinks. Only in a shard of the maximum
+/// size is OLD removed first.
 pub async fn replace_node(args: &ReplaceNode) -> Outcome {
     let (pace, timeout) = (&args.pace, args.timeout);
     let mut client = open(pace).await?;
@@ -36,13 +36,13 @@ pub async fn replace_node(args: &ReplaceNode) -> Outcome {
     }
     let is_full = shard.members.len() >= SHARD_MEMBERS_MAX && !is_new_member;
     if is_full && !is_old_member {
-        return Err(Failure::refused(format!("shard {} has no room for a node", letter(home))));
+        return Err(Failure::refused(format!("shard {} already has the maximum number of nodes", letter(home))));
     }
     let mut plan = Plan::default();
     plan.step(format!("{} joins shard {} and catches up", args.new, letter(home)));
-    plan.step(format!("{} leaves it for good", old.address));
+    plan.step(format!("{} leaves it permanently", old.address));
     if is_full {
-        plan.notes.push(format!("the shard has no room for more, so {} leaves first", old.address));
+        plan.notes.push(format!("the shard has the maximum number of nodes, so {} leaves first", old.address));
     }
     if !plan.agree(pace)? {
         return Ok(());
@@ -54,10 +54,10 @@ pub async fn replace_node(args: &ReplaceNode) -> Outcome {
         forget(&mut client, leaving, timeout, pace).await?;
     }
     invite(&mut client, new, Home::Shard(&shard.id)).await?;
-    // If NEW has the address of OLD, that is gone for good, and there is no vote to keep meanwhile.
+    // If NEW has the address of OLD, then OLD is gone and has no vote to keep in the meantime.
     let keeps_old = is_old_member && !is_full && old.address != new.address;
     if keeps_old && pace.detach {
-        let rest = "once it has, run the command again without --detach to take out the other";
+        let rest = "once it has caught up, run the command again without --detach to remove the old node";
         done(pace, &format!("{} is joining; {rest}", args.new));
         return Ok(());
     }
@@ -66,8 +66,8 @@ pub async fn replace_node(args: &ReplaceNode) -> Outcome {
     }
     forget(&mut client, leaving, timeout, pace).await?;
     settle(&mut client, &nodes, timeout, pace).await?;
-    let how = if pace.detach { "is taking" } else { "has taken" };
-    done(pace, &format!("{} {how} the place of {}", args.new, old.address));
+    let how = if pace.detach { "is replacing" } else { "has replaced" };
+    done(pace, &format!("{} {how} {}", args.new, old.address));
     Ok(())
 }
 
@@ -96,7 +96,8 @@ fn validate(
     }
     if view.home_of(&new_id).is_some() {
         return Err(Failure::refused(format!(
-            "{} is already a member of shard {}; name an empty node, or use `cluster-cli remove-node`",
+            "{} is already a member of shard {}; specify an empty node, or use `cluster-cli \
+             remove-node`",
             new.address,
             letter(home)
         )));
@@ -125,8 +126,8 @@ async fn require_source(client: &mut Client, home: usize, view: &View) -> Outcom
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "only {} of the {} nodes of shard {} answer, so it has no quorum to admit a node; see \
-         `cluster-cli doctor`",
+        "only {} of the {} nodes of shard {} are reachable, so it has no quorum to admit a \
+         node; see `cluster-cli doctor`",
         reports.len(),
         members.len(),
         letter(home)

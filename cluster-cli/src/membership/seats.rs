@@ -1,17 +1,15 @@
-//! Which node joins which shard: the smallest shards first, and no two nodes of
-//! a shard on one host or in one zone where that can be had.
+//! Places new nodes into shards: the smallest shards first, and with a shard's nodes on different
+//! hosts and in different zones where possible.
 
-/// Where a node runs.
+/// A node's failure domains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Site {
-    /// Its host, as the other nodes reach it.
     pub host: String,
     /// `cluster-zone`; empty if it is not set.
     pub zone: String,
 }
 
-/// How much two nodes of one shard have in common: to lose both with a host is
-/// worse than to lose both with a zone.
+/// The penalty for placing two nodes in one shard. Sharing a host is worse than sharing a zone.
 fn closeness(one: &Site, other: &Site) -> usize {
     if one.host == other.host {
         100
@@ -20,7 +18,7 @@ fn closeness(one: &Site, other: &Site) -> usize {
     }
 }
 
-/// How much the nodes of a shard have in common, over all pairs.
+/// Sums the penalty over all pairs of a shard's nodes.
 pub fn crowding<'a>(sites: impl IntoIterator<Item = &'a Site>) -> usize {
     let sites: Vec<&Site> = sites.into_iter().collect();
     let pairs =
@@ -28,10 +26,10 @@ pub fn crowding<'a>(sites: impl IntoIterator<Item = &'a Site>) -> usize {
     pairs.map(|(place, other)| closeness(sites[place], other)).sum()
 }
 
-/// The place of the shard that each newcomer joins.
+/// Returns the index of the shard that each new node joins.
 ///
-/// First the seats are chosen, then who sits where: any two newcomers change
-/// places as long as that sets nodes of one shard further apart.
+/// First decides how many nodes each shard gains, then swaps pairs of new nodes as long as that
+/// lowers the total penalty.
 pub fn seat(newcomers: &[Site], shards: &[Vec<Site>]) -> Vec<usize> {
     let mut sizes: Vec<usize> = shards.iter().map(Vec::len).collect();
     let mut seats = Vec::new();

@@ -1,4 +1,4 @@
-//! Whole shards that come, with their share of the slots, and go, without any.
+//! `cluster-cli add-shard` and `remove-shard`, including the slot migrations that they need.
 
 use super::{
     Departures, Home, Leaver, Plan, crowding, done, forget, invite, open, require_free_for, settle,
@@ -24,7 +24,7 @@ use crate::{
     view::{Member, Owners, Role, Shard, View},
 };
 
-/// The difference from an even share that is worth a move.
+/// The tolerated deviation from an even share.
 const TOLERANCE: f64 = 0.0;
 
 /// Runs `add-shard`.
@@ -32,17 +32,17 @@ pub async fn add_shard(args: &AddShard) -> Outcome {
     let pace = &args.pace;
     let Cluster { mut client, view, owners } = Cluster::look(open(pace).await?).await?;
     if !matches!(args.nodes.len(), 1 | 3 | 5) {
-        return Err(Failure::refused("a shard has 1, 3 or 5 nodes, so that one or two may fail"));
+        return Err(Failure::refused("a shard must have 1, 3 or 5 nodes"));
     }
     let nodes = newcomers(&args.nodes, client.password(), &view).await?;
-    // Nodes that an earlier, interrupted call has brought in say where the shard is.
+    // If an interrupted run has already added some of the nodes, continue with their shard.
     let begun = nodes.iter().find_map(|node| view.home_of(&node.id()));
     if let Some(seat) = begun {
         nodes.iter().try_for_each(|node| require_free_for(node, seat, &view))?;
         let is_named = |member: &&Member| nodes.iter().any(|node| node.id() == member.id);
         if let Some(other) = view.shards[seat].members.iter().find(|member| !is_named(member)) {
             return Err(Failure::refused(format!(
-                "some of these nodes already form shard {} with {}; name empty nodes only",
+                "some of these nodes already form shard {} with {}; specify only empty nodes",
                 letter(seat),
                 other.address
             )));
@@ -64,12 +64,12 @@ pub async fn add_shard(args: &AddShard) -> Outcome {
     }
     if crowding(&nodes.iter().map(site_of).collect::<Vec<_>>()) > 0 {
         plan.notes
-            .push("some of these nodes are on one host or in one zone, and fail with it".into());
+            .push("some of these nodes share a host or zone, and would fail together".into());
     }
     if !plan.agree(pace)? {
         return Ok(());
     }
-    let (first, others) = nodes.split_first().expect("the command line has some");
+    let (first, others) = nodes.split_first().expect("clap requires at least one node");
     let home = begun.map_or(Home::New, |seat| Home::Shard(&view.shards[seat].id));
     invite(&mut client, first, home).await?;
     // The others can only join a shard that has a leader.
@@ -77,7 +77,7 @@ pub async fn add_shard(args: &AddShard) -> Outcome {
     let first = std::slice::from_ref(first);
     let now = wait_until_in(&mut client, first, args.timeout, &mut progress).await?;
     progress.finish();
-    let seat = now.home_of(&first[0].id()).expect("it is in");
+    let seat = now.home_of(&first[0].id()).expect("the node has joined");
     for node in others {
         invite(&mut client, node, Home::Shard(&now.shards[seat].id)).await?;
     }
@@ -118,7 +118,8 @@ async fn move_slots(
         } else {
             transfer(&mut client, &cluster.view, &moves, pace).await
         };
-        // The last request of an interrupted run can take effect after this one has looked.
+        // The last request of an interrupted run can take effect after this run has listed the
+        // jobs.
         let may_be_overtaken =
             outcome.as_ref().map_or_else(|it| it.code == Code::Refused, |()| true);
         if pace.detach || !may_be_overtaken || running(&mut client).await?.is_empty() {
@@ -127,7 +128,7 @@ async fn move_slots(
     }
 }
 
-/// The shard as it will be.
+/// Builds the view of the new shard, for planning.
 fn planned(nodes: &[Recruit]) -> Shard {
     let member = |(nth, node): (usize, &Recruit)| Member {
         id: node.id(),
@@ -155,18 +156,18 @@ pub async fn remove_shard(args: &RemoveShard) -> Outcome {
     let size = if let Some(seat) = view.shards.iter().position(|shard| shard.id == id) {
         if view.shards.len() == 1 {
             return Err(Failure::refused(
-                "this is the only shard, and its slots have nowhere to go",
+                "cannot remove the only shard",
             ));
         }
         let moves = drain(&id, &view, &owners);
         if !moves.is_empty() {
             plan.step(describe(&view, &moves));
         }
-        // The leader goes last: it is the one that lets the others go.
+        // The leader is removed last, because it removes the others from the Raft group.
         let mut members: Vec<&Member> = view.shards[seat].members.iter().collect();
         members.sort_by_key(|member| std::cmp::Reverse(member.role));
         let size = counted(members.len() as u64, "node");
-        plan.step(format!("then the {size} of shard {} leave the cluster for good", letter(seat)));
+        plan.step(format!("then the {size} of shard {} leave the cluster permanently", letter(seat)));
         nodes.extend(members.into_iter().map(Leaver::of));
         size
     } else {
@@ -181,7 +182,7 @@ pub async fn remove_shard(args: &RemoveShard) -> Outcome {
         return Ok(());
     }
     forget(&mut client, &nodes, args.timeout, pace).await?;
-    done(pace, &format!("{size} left; stop them, or make them empty nodes with CLUSTER RESET"));
+    done(pace, &format!("{size} removed; stop them, or run CLUSTER RESET to reuse them as empty nodes"));
     Ok(())
 }
 
@@ -207,8 +208,8 @@ fn shard_to_remove(name: &str, view: &View, departures: &Departures) -> Outcome<
     }
 }
 
-/// Moves all slots of a shard to the others, in proportion to what they have: an operator may have
-/// chosen to give one of them less.
+/// Plans the migration of all slots of a shard to the others, in proportion to their current slot
+/// counts, which preserves any imbalance that the operator chose.
 fn drain(id: &str, view: &View, owners: &Owners) -> Vec<Move> {
     let held = |place: usize| owners.iter().filter(|owner| **owner == Some(place)).count();
     let seat = view.shards.iter().position(|shard| shard.id == id);

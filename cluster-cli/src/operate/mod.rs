@@ -1,11 +1,12 @@
-//! `cluster-cli operate`: keeps a cluster made of the nodes that it was told, as a deployment does that
-//! starts and stops them by number.
+//! `cluster-cli operate`: a controller that reconciles a cluster with a list of node addresses, for
+//! deployments that scale by replica count.
 //!
-//! It looks at every node, takes the one step that is needed most, and looks again. Each step is a command
-//! that a person could have given (`create`, `add-shard`, `replace-node` and so on), and may be taken again,
-//! so nothing is lost with this process, and it remembers next to nothing.
+//! Each round inspects every node and takes the most urgent step. Each step is an ordinary,
+//! idempotent command (`create`, `add-shard`, `replace-node` and so on), so the controller is
+//! almost stateless and can be restarted at any time.
 //!
-//! A node that is silent is waited for. Only if an empty one answers in its place is its data gone.
+//! An unreachable node is waited for. Its data counts as lost only when an empty node responds at
+//! its address.
 
 mod scene;
 
@@ -37,10 +38,10 @@ use crate::{
     wire::Connection,
 };
 
-/// How long nodes may take for a step that moves no data, and for one that does.
+/// The timeouts for a step that transfers no data and for one that does.
 const STEP_WITHIN: Duration = Duration::from_mins(1);
 const COPY_WITHIN: Duration = Duration::from_hours(1);
-/// How long to go on with `--once` when a step fails.
+/// How long `--once` retries a failing step.
 const PATIENCE: Duration = Duration::from_mins(2);
 /// How long `--once` waits for a cluster that needs no step to become healthy, as after an election.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +51,8 @@ pub async fn run(args: &Operate) -> Outcome {
     let copies = args.replicas + 1;
     if !matches!(copies, 1 | 3 | 5) || !args.nodes.len().is_multiple_of(copies) {
         return Err(Failure::refused(format!(
-            "{} nodes do not make shards of {copies}; name a multiple of 1, 3 or 5",
+            "{} nodes cannot be split into shards of {copies}; the shard size must be 1, 3 or \
+             5 and divide the node count",
             args.nodes.len()
         )));
     }
@@ -64,14 +66,13 @@ pub async fn run(args: &Operate) -> Outcome {
 
 struct Operator<'a> {
     args: &'a Operate,
-    /// Nodes of a shard.
     copies: usize,
-    /// Removed nodes are used again: those that were removed before it began, or by itself. What somebody
-    /// else removes is left to him.
+    /// Whether removed nodes are reset and reused. That applies to nodes removed before the
+    /// controller started or by the controller itself, but not to those that an operator removes.
     resets: bool,
 }
 
-/// Why there is nothing to do at present.
+/// Why a round took no step.
 enum Idle {
     /// The cluster is healthy, and has no member that it should not have.
     Done(String),
@@ -135,7 +136,7 @@ impl Operator<'_> {
         }
     }
 
-    /// Looks, and takes the step that is needed most; if there is none, says why.
+    /// Runs one round. Returns `None` if it took a step, and otherwise the reason for being idle.
     async fn turn(&mut self) -> Outcome<Option<Idle>> {
         // Nodes come and go at these addresses, so an identity holds for one step only.
         let nodes: Vec<Endpoint> = self.args.nodes.iter().cloned().map(Endpoint::seed).collect();
@@ -160,7 +161,7 @@ impl Operator<'_> {
         let idle = match waiting {
             Some(reason) if !has_only_intended_members => Idle::Blocked(reason),
             waiting => match require_healthy(&survey::take(entrance, password).await?) {
-                Ok(()) => Idle::Done(waiting.unwrap_or("the cluster is as it is meant".into())),
+                Ok(()) => Idle::Done(waiting.unwrap_or("the cluster is in the desired state".into())),
                 Err(problems) => {
                     let waiting = waiting.map_or_else(String::new, |reason| format!("; {reason}"));
                     let text = format!("the cluster is not healthy: {problems}{waiting}");
@@ -183,13 +184,13 @@ fn cluster_conflict(seats: &[Seat], nodes: &[Endpoint]) -> Option<String> {
     ))
 }
 
-/// A node that belongs to the cluster.
+/// Returns the first node that is a cluster member.
 fn entrance<'a>(seats: &[Seat], nodes: &'a [Endpoint]) -> &'a Endpoint {
     let member = seats.iter().position(|seat| matches!(seat.holder, Holder::Member(_)));
     &nodes[member.unwrap_or(0)]
 }
 
-/// Who is at each address, and how the cluster is to which the first member belongs.
+/// Inspects every address, and fetches the view of the first member's cluster.
 async fn look(nodes: &[Endpoint], password: Option<&str>) -> Outcome<(Vec<Seat>, Option<View>)> {
     let holders = join_all(nodes.iter().map(|node| hold(node, password))).await;
     let mut seats = Vec::new();
@@ -241,7 +242,7 @@ async fn was_removed(node: &Endpoint, password: Option<&str>) -> bool {
     said.is_err_and(|failure| failure.is_from_removed_node())
 }
 
-/// Empties a removed node, and waits until it is back.
+/// Resets a removed node and waits until it is back as an empty node.
 async fn begin_anew(node: &Endpoint, password: Option<&str>) -> Outcome {
     let mut connection = Connection::open(node, password).await?;
     connection.call_patiently(&["CLUSTER", "RESET"], STEP_WITHIN).await?;
@@ -252,14 +253,14 @@ async fn begin_anew(node: &Endpoint, password: Option<&str>) -> Outcome {
         Ok(Holder::Empty(_))
     ) {
         if Instant::now() >= deadline {
-            return Err(Failure::unfinished(format!("{node} does not come back; see its log")));
+            return Err(Failure::unfinished(format!("{node} did not come back after CLUSTER RESET; see its log")));
         }
         sleep(backoff.next_delay()).await;
     }
     Ok(())
 }
 
-/// Takes a step, by the command that a person would give.
+/// Executes a step by running the corresponding subcommand.
 async fn take(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Operate) -> Outcome {
     let endpoint = |address: &Address| {
         let found = inspected.iter().find(|node| node.address() == address);
@@ -291,7 +292,7 @@ async fn take(step: Step, node: &Endpoint, inspected: &[Endpoint], args: &Operat
             formed.map(drop)
         }
         Step::Reset(node) => {
-            tell(format_args!("{node} was removed from its cluster; it begins anew"));
+            tell(format_args!("{node} was removed from its cluster; resetting it"));
             begin_anew(&endpoint(&node), args.access.password.as_deref()).await
         }
         Step::Replace(old, new) => {

@@ -1,16 +1,14 @@
-//! What there is, and what has to be done next for it to be as it is meant.
+//! The controller's decision logic: a pure function from the observed state to the next step.
 
 use crate::{
     address::Address,
     view::{Member, Shard, View},
 };
 
-/// One of the addresses that are meant to have a node of the cluster.
+/// An address that should have a cluster member, and what was found there.
 #[derive(Clone, Debug)]
 pub struct Seat {
-    /// Where it is.
     pub address: Address,
-    /// Who answers there.
     pub holder: Holder,
 }
 
@@ -19,7 +17,7 @@ impl Seat {
         matches!(self.holder, Holder::Empty(_))
     }
 
-    /// Why nobody there could be asked, if so.
+    /// Returns the error if the address is unreachable.
     fn silence(&self) -> Option<&str> {
         match &self.holder {
             Holder::Nobody(reason) => Some(reason),
@@ -28,57 +26,59 @@ impl Seat {
     }
 }
 
-/// Who answers at an address.
+/// What responds at an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// Nobody who could be asked, for this reason.
+    /// The address could not be queried, for this reason.
     Nobody(String),
-    /// A node that is empty and alone, of this id.
+    /// An empty standalone node with this ID.
     Empty(String),
-    /// The member of a cluster that has this id.
+    /// A cluster member with this ID.
     Member(String),
-    /// One that was removed from its cluster, and still has its data.
+    /// A node that was removed from its cluster and still has its data.
     Removed,
-    /// One that is alone but has keys, which are somebody's.
+    /// A standalone node that holds keys, which must not be destroyed.
     Stranger,
 }
 
-/// What is to be done next.
+/// The controller's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// All nodes are empty: form a cluster of these.
     Form(Vec<Address>),
-    /// Let a removed node begin anew.
+    /// Reset a removed node to an empty one.
     Reset(Address),
-    /// Put an empty node in the place of the one with this id.
+    /// Replace the member with this ID by an empty node.
     Replace(String, Address),
-    /// Bring these nodes into shards that have too few.
+    /// Add these nodes to shards that have too few members.
     Join(Vec<Address>),
-    /// Make a new shard of these nodes.
+    /// Create a shard from these nodes.
     AddShard(Vec<Address>),
-    /// Move everything out of the shard of this id, and take its nodes out.
+    /// Migrate all slots off the shard with this ID and remove its nodes.
     RemoveShard(String),
-    /// Take the node of this id out.
+    /// Remove the member with this ID.
     Remove(String),
-    /// Give each shard its share of the slots.
+    /// Rebalance the slots.
     Share,
-    /// Nothing, because of this.
+    /// No step is possible now, for this reason.
     Wait(String),
-    /// Nothing: all is as it is meant.
+    /// The cluster is in the desired state.
     Rest,
 }
 
-/// The next step for shards of `copies` nodes. `view` is how the cluster is, if there is one; `resets` says
-/// whether removed nodes are to be used again.
+/// Returns the next step towards shards of `shard_size` nodes. `view` is the cluster's topology, if
+/// a cluster exists. `resets_removed` allows removed nodes to be reused.
 pub fn next_step(seats: &[Seat], view: Option<&View>, copies: usize, resets: bool) -> Step {
     let silence = seats.iter().find_map(Seat::silence);
     if seats.len() == 1 && view.is_none() && !seats[0].is_empty() {
-        // A node by itself is a whole cluster, and may have keys. An empty one may be waiting to join.
+        // A single node is a complete cluster and may have keys. An empty one may be waiting to
+        // join.
         return silence.map_or(Step::Rest, |reason| Step::Wait(reason.into()));
     }
     if let Some(seat) = seats.iter().find(|seat| seat.holder == Holder::Stranger) {
         return Step::Wait(format!(
-            "{} has keys and belongs to no cluster; empty it with FLUSHALL, or name another node",
+            "{} has keys and belongs to no cluster; empty it with FLUSHALL, or specify \
+             another node",
             seat.address
         ));
     }
@@ -96,7 +96,7 @@ pub fn next_step(seats: &[Seat], view: Option<&View>, copies: usize, resets: boo
         };
     };
     let empty: Vec<&Seat> = seats.iter().filter(|seat| seat.is_empty()).collect();
-    // These have been invited, but have not taken their plan. They may all be needed for a quorum.
+    // These were invited but have not accepted their plan. They may all be needed for a quorum.
     let is_invited =
         |seat: &&Seat| matches!(&seat.holder, Holder::Empty(id) if view.home_of(id).is_some());
     let invited: Vec<Address> =
@@ -105,7 +105,7 @@ pub fn next_step(seats: &[Seat], view: Option<&View>, copies: usize, resets: boo
         return Step::Join(invited);
     }
     for seat in &empty {
-        // Who answers at the address of a member and is empty has lost its data.
+        // An empty node at a member's address means that the member lost its data.
         if let Some(lost) = view.members().find(|member| member.address == seat.address) {
             return Step::Replace(lost.id.clone(), seat.address.clone());
         }
@@ -134,14 +134,14 @@ fn is_replaced(member: &Member, seats: &[Seat], view: &View) -> bool {
     answers_at(member).is_none() && peers.any(is_successor)
 }
 
-/// Whether a member is at one of the addresses, by whatever name the cluster knows it.
+/// Whether a member is in the desired list, matched by address or by ID.
 pub fn is_meant(member: &Member, seats: &[Seat]) -> bool {
     seats.iter().any(|seat| {
         seat.address == member.address || seat.holder == Holder::Member(member.id.clone())
     })
 }
 
-/// What is done about members that are at none of the addresses.
+/// Returns the step for members that are not in the desired list.
 fn take_out(
     seats: &[Seat],
     view: &View,
@@ -151,13 +151,13 @@ fn take_out(
 ) -> Option<Step> {
     let bare = view.shards.iter().find(|shard| shard.slots.is_empty());
     if let Some(shard) = bare.filter(|_| view.shards.len() > meant) {
-        // Its slots have moved already.
+        // Its slots have already been migrated.
         return Some(Step::RemoveShard(shard.id.clone()));
     }
     let extra =
         |shard: &Shard| shard.members.iter().filter(|member| !is_meant(member, seats)).count();
     let unmeant = view.members().find(|member| !is_meant(member, seats))?;
-    // Whoever is silent may be known to the cluster under another address, and be the very one.
+    // An unreachable address could be this very member, recorded under another address.
     let is_known = |seat: &Seat| view.members().any(|member| member.address == seat.address);
     let unknown = seats.iter().filter(|seat| !is_known(seat)).find_map(Seat::silence);
     if let Some(reason) = unknown {
@@ -174,11 +174,11 @@ fn take_out(
     if home.members.len() > copies {
         return Some(Step::Remove(unmeant.id.clone()));
     }
-    Some(Step::Wait(format!("nobody can take the place of {}", unmeant.address)))
+    Some(Step::Wait(format!("no empty node is available to replace {}", unmeant.address)))
 }
 
-/// What is done with empty nodes. Those of a shard are named one after the other, so that a shorter list
-/// lacks whole shards.
+/// Returns the step for empty nodes. The list is ordered shard by shard, so consecutive empty nodes
+/// form a new shard.
 fn bring_in(seats: &[Seat], view: &View, empty: &[&Seat], copies: usize) -> Option<Step> {
     let missing = view.shards.iter().map(|shard| copies.saturating_sub(shard.members.len()));
     let joining: Vec<Address> =
@@ -201,7 +201,8 @@ mod tests {
     use super::*;
     use crate::survey::fixture::whole;
 
-    /// Seats at the ports from 7000 on, a letter for who is there: member, empty, silent, removed, stranger.
+    /// Builds one node per letter, at ports from 7000: member, empty, silent (unreachable),
+    /// removed, or `x` for standalone.
     fn seats(view: &View, holders: &str) -> Vec<Seat> {
         let seat = |(port, letter): (u16, char)| {
             let address = Address::new("127.0.0.1", port);
@@ -222,7 +223,7 @@ mod tests {
         ports.iter().map(|port| Address::new("127.0.0.1", *port)).collect()
     }
 
-    /// Of a cluster of two shards of three nodes.
+    /// Returns the next step for a cluster of two shards of three nodes.
     fn next(holders: &str) -> Step {
         let view = whole();
         next_step(&seats(&view, holders), Some(&view), 3, true)
@@ -270,7 +271,7 @@ mod tests {
     fn a_shard_keeps_its_size_while_its_nodes_change() {
         let mut view = whole();
         view.shards.truncate(1);
-        // The second and third are at addresses that nobody has named.
+        // The second and third members are not in the desired list.
         let mut seats = seats(&view, "mee");
         (seats[1].address.port, seats[2].address.port) = (8001, 8002);
         let leaving = view.shards[0].members[1].id.clone();

@@ -1,27 +1,26 @@
-//! Which slots move where: a pure function of who owns what, and of what each
-//! slot costs.
+//! Plans slot migrations as a pure function of slot ownership and per-slot cost.
 //!
-//! As few slots move as possible. A shard that has too much gives away the
-//! costliest slots that fit into what others lack. Among equals, whole fragments
-//! go first and a long run is cut at one end, and a slot follows its neighbour
-//! if that has just left; so the map of slots stays in few pieces.
+//! The plan migrates as few slots as possible. An overloaded shard gives up the costliest slots
+//! that fit into the other shards' deficits. Among slots of equal cost, short ranges go first, a
+//! long range is cut at one end, and a slot goes to the owner of its neighbor if possible. This
+//! keeps the slot map from fragmenting.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::view::{Owners, SlotRange, to_ranges};
 
-/// What a slot counts for.
+/// The cost of each slot.
 #[derive(Clone, Debug)]
 pub enum Costs {
-    /// All the same.
+    /// Every slot costs 1.
     Even,
-    /// Its keys, bytes or time: one for each slot.
+    /// Keys, bytes or CPU time, indexed by slot.
     Measured(Vec<u64>),
 }
 
 impl Costs {
-    /// What the slots were found to cost. An empty one is not free, since it may
-    /// get its next key any time.
+    /// Uses measured costs plus a small base cost, because an empty slot can receive keys at any
+    /// time.
     pub fn measured(mut costs: Vec<u64>) -> Self {
         let idle = costs.iter().sum::<u64>() / (8 * costs.len() as u64) + 1;
         costs.iter_mut().for_each(|cost| *cost += idle);
@@ -36,19 +35,16 @@ impl Costs {
     }
 }
 
-/// Slots that go from one shard to another, both by their places in the view.
+/// A planned migration. Shards are given by their index in the view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// Who gives.
     pub from: usize,
-    /// Who gets.
     pub to: usize,
-    /// What.
     pub slots: Vec<SlotRange>,
 }
 
-/// Gives every shard its share by weight. Nothing moves while all are within
-/// `tolerance` (0.02 is 2 %) of their shares.
+/// Plans the moves that give every shard its share by weight. Returns none if all shards are within
+/// `tolerance` (0.02 is 2%) of their shares.
 pub fn rebalance(owners: &Owners, weights: &[f64], costs: &Costs, tolerance: f64) -> Vec<Move> {
     let loads = loads(owners, weights.len(), costs);
     let shares = apportion(loads.iter().sum(), weights, &loads);
@@ -59,7 +55,7 @@ pub fn rebalance(owners: &Owners, weights: &[f64], costs: &Costs, tolerance: f64
     if loads.iter().zip(&shares).all(is_close) {
         return Vec::new();
     }
-    // Slots of different costs never fit exactly: many small ones for the last bit are not worth it.
+    // Measured costs never fit exactly; do not migrate many cheap slots for the last bit.
     let spare = |share: &i64| match costs {
         Costs::Even => 0,
         Costs::Measured(_) => slack(*share) / weights.len() as i64,
@@ -74,7 +70,8 @@ pub fn rebalance(owners: &Owners, weights: &[f64], costs: &Costs, tolerance: f64
     .settle()
 }
 
-/// Moves `count` slots to one shard, from each of the others in proportion to what it has.
+/// Plans moving `count` slots to shard `to`, taken from the shards `from` in proportion to their
+/// slot counts.
 pub fn take(
     owners: &Owners,
     shard_count: usize,
@@ -97,7 +94,7 @@ pub fn take(
     .settle()
 }
 
-/// Moves exactly these slots to one shard; those that it has or that nobody owns stay.
+/// Plans moving exactly these slots to shard `to`. Skips slots that it owns and unowned ones.
 pub fn assign(owners: &Owners, slots: &[SlotRange], to: usize) -> Vec<Move> {
     let mut after = owners.clone();
     for (first, last) in slots {
@@ -107,7 +104,7 @@ pub fn assign(owners: &Owners, slots: &[SlotRange], to: usize) -> Vec<Move> {
     differences(owners, &after)
 }
 
-/// What each shard's slots cost together.
+/// Sums the slot costs of each shard.
 fn loads(owners: &Owners, shard_count: usize, costs: &Costs) -> Vec<i64> {
     let mut loads = vec![0; shard_count];
     for (slot, owner) in owners.iter().enumerate() {
@@ -118,9 +115,8 @@ fn loads(owners: &Owners, shard_count: usize, costs: &Costs) -> Vec<i64> {
     loads
 }
 
-/// Divides `total` in whole numbers by weight. What is left over after rounding
-/// down goes to the largest remainders and, among equals, to whoever has most:
-/// then less has to move.
+/// Divides `total` by weight, using the largest remainder method. Ties go to the shard with the
+/// highest load, so that less has to move.
 fn apportion(total: i64, weights: &[f64], loads: &[i64]) -> Vec<i64> {
     let sum: f64 = weights.iter().sum();
     let exact: Vec<f64> = weights.iter().map(|weight| total as f64 * weight / sum).collect();
@@ -140,11 +136,11 @@ fn apportion(total: i64, weights: &[f64], loads: &[i64]) -> Vec<i64> {
 struct Exchange<'a> {
     owners: Owners,
     costs: &'a Costs,
-    /// What each shard has beyond its share; of a shard that lacks something, it is negative.
+    /// Each shard's load above its share; negative for a deficit.
     excess: Vec<i64>,
-    /// So much beyond its share a shard may have in the end.
+    /// The excess that each shard may keep.
     spare: Vec<i64>,
-    /// Shards that keep nothing.
+    /// Shards with weight 0, which must give up all slots.
     is_leaving: Vec<bool>,
 }
 
@@ -170,7 +166,7 @@ impl Exchange<'_> {
         differences(&before, &self.owners)
     }
 
-    /// The slots of a shard, in the order in which it would part with them.
+    /// Returns a shard's slots in the order in which they should be migrated.
     fn offers_of(&self, from: usize) -> Vec<u16> {
         if !self.is_leaving[from] && self.excess[from] <= self.spare[from] {
             return Vec::new();
@@ -191,7 +187,8 @@ impl Exchange<'_> {
         slots
     }
 
-    /// Whoever has a neighbour of the slot and room for it, else whoever lacks most.
+    /// Picks the target for a slot: the owner of an adjacent slot if it has room, or else the shard
+    /// with the largest deficit.
     fn receiver_of(&self, slot: u16, must_go: bool) -> Option<usize> {
         let cost = self.costs.of(slot);
         let has_room = |place: &usize| {

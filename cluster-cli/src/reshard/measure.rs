@@ -1,4 +1,4 @@
-//! What each slot costs, as the leaders that own them tell.
+//! Measures per-slot costs by querying the shard leaders.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
 
 const ALL_SLOTS: [&str; 5] = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
 
-/// Asks for what `measure` means; load is what happens in the next while.
+/// Fetches the per-slot costs for a metric. Load is the CPU time spent within `during`.
 pub async fn costs(
     view: &View,
     password: Option<&str>,
@@ -40,12 +40,12 @@ pub async fn costs(
     Ok(Costs::measured(spent.collect()))
 }
 
-/// One number for each slot, from whoever leads it.
+/// Returns one `CLUSTER SLOT-STATS` field for every slot, from its shard's leader.
 async fn numbers(view: &View, password: Option<&str>, field: &str) -> Outcome<Vec<u64>> {
     let owners = view.shards.iter().filter(|shard| !shard.slots.is_empty());
     let asked = owners.map(async |shard| -> Outcome<_> {
         let leader = shard.leader().ok_or_else(|| {
-            Failure::refused("a shard has no leader to ask; see `cluster-cli doctor`")
+            Failure::refused("a shard has no leader; see `cluster-cli doctor`")
         })?;
         Ok((shard, ask(&leader.endpoint(), password, shard, field).await?))
     });
@@ -75,14 +75,14 @@ async fn ask(
         Reply::Error(text) => Err(refusal(leader, &ALL_SLOTS, text)),
         _ => read(&reply, field).ok_or_else(|| {
             Failure::refused(format!(
-                "{leader} does not tell {field} of its slots; set cluster-slot-stats-enabled yes \
-                 on it, or choose another --by"
+                "{leader} does not report {field} per slot; set cluster-slot-stats-enabled \
+                 yes on it, or choose another --by"
             ))
         }),
     }
 }
 
-/// `[[slot, {name: number, …}], …]`.
+/// Extracts one field from a reply of the form `[[slot, {name: number, …}], …]`.
 pub fn read(reply: &Reply, field: &str) -> Option<Vec<(u16, u64)>> {
     let slot = |entry: &Reply| {
         let [slot, numbers] = entry.items() else { return None };
@@ -91,7 +91,7 @@ pub fn read(reply: &Reply, field: &str) -> Option<Vec<(u16, u64)>> {
     reply.items().iter().map(slot).collect()
 }
 
-/// For releases that do not know the statistics.
+/// The fallback for releases without `CLUSTER SLOT-STATS`.
 async fn count_keys(node: &mut Connection, shard: &Shard) -> Outcome<Vec<(u16, u64)>> {
     let slots: Vec<u16> = shard.slots.iter().flat_map(|(first, last)| *first..=*last).collect();
     let mut requests = Vec::new();

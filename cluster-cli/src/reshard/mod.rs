@@ -1,5 +1,5 @@
-//! `cluster-cli reshard` and `rebalance`: which slots are to move is thought out
-//! here ([`balance`]); moving them is a job of the cluster.
+//! `cluster-cli reshard` and `rebalance`. [`balance`] plans which slots to migrate; the cluster
+//! runs the migrations.
 
 pub mod balance;
 pub mod measure;
@@ -23,17 +23,17 @@ pub async fn reshard(args: &Reshard) -> Outcome {
     let moves = if let Some(slots) = &args.slots {
         balance::assign(&owners, &slots.0, to)
     } else {
-        let count = args.count.expect("the command line has one of the two");
+        let count = args.count.expect("clap requires --count or --slots");
         let from = givers(&view, &args.from, to)?;
         let held = owners.iter().flatten().filter(|owner| from.contains(owner)).count();
         if usize::from(count) > held {
             return Err(Failure::refused(format!(
-                "{count} slots cannot move: the shards that are to give them have {held}"
+                "cannot migrate {count} slots: the source shards own only {held}"
             )));
         }
         balance::take(&owners, view.shards.len(), &from, to, count)
     };
-    let nothing_to_do = "these slots are there already, or on their way";
+    let nothing_to_do = "the target already owns these slots, or they are migrating to it";
     go(&mut client, &view, &moves, &args.pace, nothing_to_do).await
 }
 
@@ -45,13 +45,13 @@ pub async fn rebalance(args: &Rebalance) -> Outcome {
         weights[view.shard_place(&weight.shard)?] = weight.weight;
     }
     if weights.iter().all(|weight| *weight == 0.0) {
-        return Err(Failure::refused("some shard must keep the slots; give one a weight above 0"));
+        return Err(Failure::refused("at least one shard must have a weight above 0"));
     }
     let costs = measure::costs(&view, client.password(), args.by, args.during).await?;
     let moves = balance::rebalance(&owners, &weights, &costs, args.threshold / 100.0);
     let even = match args.by {
-        Measure::Slots => "every shard has its share of the slots, or it is on its way",
-        _ => "no move of slots would make the shards more even",
+        Measure::Slots => "every shard has its share of the slots, including migrations in progress",
+        _ => "no slot migration would improve the balance",
     };
     go(&mut client, &view, &moves, &args.pace, even).await
 }
@@ -74,30 +74,28 @@ async fn go(
     carry_out(client, view, moves, pace).await
 }
 
-/// A cluster whose slots can be moved.
+/// A client and the slot ownership on which a plan is based.
 pub struct Cluster {
-    /// To talk to it.
     pub client: Client,
-    /// Its shards, each known by its id.
     pub view: View,
-    /// Who owns each slot; one that is on its way counts as arrived.
+    /// The owner of each slot. A migrating slot counts as owned by its target.
     pub owners: Owners,
 }
 
 impl Cluster {
-    /// Looks at the cluster that a change is meant for.
+    /// Connects to the cluster given by `--node` and fetches its state.
     pub async fn open(pace: &Pace) -> Outcome<Self> {
         Self::look(Client::open(&pace.node, pace.access.password.as_deref()).await?).await
     }
 
-    /// Looks at it, and refuses one that has no owner for some slot.
+    /// Fetches the topology and the active jobs. Fails if any slot has no owner.
     pub async fn look(mut client: Client) -> Outcome<Self> {
         let view = client.view().await?;
         let gaps = view.uncovered();
         if !gaps.is_empty() {
             let gaps = slot_ranges(&gaps);
             return Err(Failure::refused(format!(
-                "nobody owns slots {gaps}; see `cluster-cli doctor`"
+                "no shard owns slots {gaps}; see `cluster-cli doctor`"
             )));
         }
         let jobs = list(&mut client).await?;
@@ -120,7 +118,7 @@ fn givers(view: &View, names: &[String], to: usize) -> Outcome<Vec<usize>> {
         names.iter().map(|name| view.shard_place(name)).collect::<Outcome<_>>()?;
     if places.contains(&to) {
         let letter = letter(to);
-        return Err(Failure::refused(format!("shard {letter} cannot give slots to itself")));
+        return Err(Failure::refused(format!("shard {letter} cannot be both source and target")));
     }
     Ok(places)
 }

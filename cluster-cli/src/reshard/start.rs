@@ -1,5 +1,4 @@
-//! From a plan of moves to slots that have moved: shown, confirmed, handed to the
-//! cluster as jobs, watched.
+//! Executes a migration plan: shows it, asks for confirmation, starts the jobs and watches them.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +23,7 @@ use crate::{
 /// More ranges than this are counted, not listed.
 const RANGES_SHOWN: usize = 3;
 
-/// Shows the plan, asks, and moves the slots.
+/// Shows the plan, asks for confirmation and migrates the slots.
 pub async fn carry_out(client: &mut Client, view: &View, moves: &[Move], pace: &Pace) -> Outcome {
     if pace.consent.dry_run {
         if pace.output.json {
@@ -37,11 +36,11 @@ pub async fn carry_out(client: &mut Client, view: &View, moves: &[Move], pace: &
     if !pace.output.json {
         tell(describe(view, moves));
     }
-    confirm("Move these slots? They are served all the while.", pace.consent.yes)?;
+    confirm("Migrate these slots? They remain available during the migration.", pace.consent.yes)?;
     transfer(client, view, moves, pace).await
 }
 
-/// Moves the slots; returns when they have moved, or at once if nobody waits.
+/// Migrates the slots and waits for completion, unless `--detach` is set.
 pub async fn transfer(client: &mut Client, view: &View, moves: &[Move], pace: &Pace) -> Outcome {
     let ids = start(client, view, moves).await?;
     let as_json = pace.output.json;
@@ -50,20 +49,20 @@ pub async fn transfer(client: &mut Client, view: &View, moves: &[Move], pace: &P
             say(json!({ "jobs": ids }));
         } else {
             let jobs = counted(ids.len() as u64, "job");
-            say(format_args!("{jobs} under way; see `cluster-cli jobs watch`"));
+            say(format_args!("{jobs} started; see `cluster-cli jobs watch`"));
         }
         return Ok(());
     }
     conclude(&watch(client, &ids, as_json).await?)?;
     verify(&client.view().await?, view, moves)?;
     if !as_json {
-        say(format_args!("moved {}", counted(total(moves) as u64, "slot")));
+        say(format_args!("migrated {}", counted(total(moves) as u64, "slot")));
     }
     Ok(())
 }
 
-/// Hands the moves to the cluster. Its answer may be lost on the way: what counts is whether the
-/// jobs are there.
+/// Starts the jobs and returns their IDs. The reply can be lost, so success is determined by
+/// listing the jobs.
 async fn start(client: &mut Client, view: &View, moves: &[Move]) -> Outcome<Vec<String>> {
     let earlier: BTreeSet<String> = list(client).await?.into_iter().map(|job| job.id).collect();
     let mut command: Vec<String> = vec!["CLUSTER".into(), "MIGRATESLOTS".into()];
@@ -87,7 +86,8 @@ async fn start(client: &mut Client, view: &View, moves: &[Move]) -> Outcome<Vec<
     }
     answer?;
     Err(Failure::unfinished(
-        "the nodes took the moves, but do not list them all; see `cluster-cli jobs`",
+        "the cluster accepted the migrations but does not list all of them; see `cluster-cli \
+         jobs`",
     ))
 }
 
@@ -98,13 +98,14 @@ fn is_of(job: &Job, one: &Move, view: &View) -> bool {
         && job.state != State::Cancelled
 }
 
-/// A node of the shard, which stands for it; best the one that leads.
+/// Returns a node that identifies the shard, preferably its leader.
 fn member_of(shard: &Shard) -> Outcome<&Member> {
     let member = shard.leader().or(shard.members.first());
-    member.ok_or_else(|| Failure::refused("a shard without nodes cannot get any slots"))
+    member.ok_or_else(|| Failure::refused("cannot migrate slots to a shard without nodes"))
 }
 
-/// The owners are the truth; jobs may be forgotten, and somebody else may have moved slots too.
+/// Checks the final slot ownership, because jobs can drop out of the history and other migrations
+/// can interfere.
 fn verify(now: &View, then: &View, moves: &[Move]) -> Outcome {
     let owners = now.owners();
     for one in moves {
@@ -115,8 +116,8 @@ fn verify(now: &View, then: &View, moves: &[Move]) -> Outcome {
         let mut slots = one.slots.iter().flat_map(|(first, last)| *first..=*last);
         if let Some(slot) = slots.find(|slot| !is_there(*slot)) {
             return Err(Failure::unfinished(format!(
-                "slot {slot} is not where it was to go; see `cluster-cli status`, and run the \
-                 command again"
+                "slot {slot} is not owned by its target shard; see `cluster-cli status`, and \
+                 run the command again"
             )));
         }
     }
@@ -127,7 +128,7 @@ fn total(moves: &[Move]) -> usize {
     moves.iter().map(|one| slot_count(&one.slots)).sum()
 }
 
-/// The plan as a person reads it.
+/// Formats the plan as a table.
 pub fn describe(view: &View, moves: &[Move]) -> String {
     let name = |place: usize| {
         let shard = &view.shards[place];
@@ -144,11 +145,10 @@ pub fn describe(view: &View, moves: &[Move]) -> String {
         vec![name(one.from), name(one.to), grouped(slot_count(&one.slots) as u64), ranges]
     };
     let rows: Vec<Vec<String>> = moves.iter().map(row).collect();
-    let table = layout(&["FROM SHARD", "TO SHARD", "SLOTS", "WHICH"], &rows, &[2]);
-    format!("{table}{} in all", counted(total(moves) as u64, "slot"))
+    let table = layout(&["FROM SHARD", "TO SHARD", "SLOTS", "RANGES"], &rows, &[2]);
+    format!("{table}{} in total", counted(total(moves) as u64, "slot"))
 }
 
-/// The same for a program.
 pub fn document(view: &View, moves: &[Move]) -> Value {
     let one = |one: &Move| {
         let (from, to) = (&view.shards[one.from].id, &view.shards[one.to].id);
@@ -170,9 +170,9 @@ mod tests {
     #[test]
     fn a_plan_is_short_however_many_ranges_it_has() {
         let expected = "\
-FROM SHARD        TO SHARD          SLOTS  WHICH
+FROM SHARD        TO SHARD          SLOTS  RANGES
 A 127.0.0.1:7000  B 127.0.0.1:7003     15  0-9, 11, 13 and 2 more ranges
-15 slots in all";
+15 slots in total";
         assert_eq!(describe(&whole(), &some()), expected);
     }
 

@@ -1,5 +1,5 @@
-//! How long commands took between two looks, from the counts that `LATENCY
-//! HISTOGRAM` gives: so many commands since the node's start took at most so long.
+//! Latency percentiles over an interval, computed from the cumulative counts of
+//! `LATENCY HISTOGRAM`.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +7,20 @@ use quoris_resp::Reply;
 
 use crate::wire::Read;
 
-/// What this tool sends itself, which is nobody's latency.
+/// Name prefixes of the commands that `top` itself sends, which are excluded.
 const OWN: [&str; 8] =
     ["info", "cluster|", "latency|", "memory|", "scan", "type", "readonly", "auth"];
 
-/// By command: microseconds, and how many took at most so many.
+/// For each command: bucket limits in microseconds, with cumulative counts since the node started.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Histogram(BTreeMap<String, Vec<(u64, u64)>>);
 
-/// How many commands fell between one limit and the next, by the upper one in microseconds.
+/// The number of commands in each latency bucket, keyed by its upper limit in microseconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Spread(BTreeMap<u64, u64>);
 
 impl Histogram {
-    /// Reads the reply, without the commands of this tool.
+    /// Parses the reply to `LATENCY HISTOGRAM`, skipping [`OWN_COMMANDS`].
     pub fn read(reply: &Reply) -> Self {
         let command = |pair: &[Reply]| {
             let name = pair[0].text()?;
@@ -35,12 +35,12 @@ impl Histogram {
         Self(reply.items().chunks_exact(2).filter_map(command).collect())
     }
 
-    /// What has come since an earlier look.
+    /// Returns the distribution of the commands executed since `earlier`.
     pub fn since(&self, earlier: &Self) -> Spread {
         let mut spread = Spread::default();
         for (name, counts) in &self.0 {
             let before = earlier.0.get(name).map_or(&[][..], Vec::as_slice);
-            // Beyond the last limit that is told, there was nothing more.
+            // Counts are cumulative, so a missing bucket has the count of the one below it.
             let at_most = |limit: u64| {
                 before
                     .iter()
@@ -50,7 +50,7 @@ impl Histogram {
             };
             let mut below = 0;
             for (limit, count) in counts {
-                // After CONFIG RESETSTAT there is less than before.
+                // Counts can decrease after `CONFIG RESETSTAT`.
                 let come = count.saturating_sub(at_most(*limit));
                 *spread.0.entry(*limit).or_default() += come.saturating_sub(below);
                 below = below.max(come);
@@ -61,14 +61,14 @@ impl Histogram {
 }
 
 impl Spread {
-    /// Adds another node's.
+    /// Merges another node's distribution.
     pub fn add(&mut self, other: &Self) {
         for (limit, count) in &other.0 {
             *self.0.entry(*limit).or_default() += count;
         }
     }
 
-    /// Microseconds within which this part of the commands ended, rounded up to the next limit.
+    /// Returns the latency at `quantile` (0 to 1) in microseconds, rounded up to a bucket limit.
     pub fn percentile(&self, part: f64) -> Option<u64> {
         let total: u64 = self.0.values().sum();
         let wanted = (total as f64 * part).ceil().max(1.0) as u64;

@@ -1,8 +1,8 @@
-//! `cluster-cli top`: what a cluster is doing, live.
+//! `cluster-cli top`: a live view of cluster activity.
 //!
-//! Every node is asked by a task of its own, once a period; a walk over each
-//! shard's keys looks for the biggest. What they tell meets in a [`model`], which
-//! is drawn whenever there is something new or somebody presses a key.
+//! One task per node takes a sample in each interval, and one task per shard scans for big keys.
+//! Their results are collected in a [`model`], and the screen is redrawn after each update or key
+//! press.
 
 mod latency;
 mod model;
@@ -42,28 +42,28 @@ use crate::{
     view::{Member, Role, Shard},
 };
 
-/// So much may wait to be drawn; a node that has more to tell waits.
+/// The channel capacity for undelivered samples. Senders wait when it is full.
 const BACKLOG: usize = 64;
 
-/// The size of a terminal that nobody has changed.
+/// The default terminal size, used when there is no terminal.
 const SIZE: (u16, u16) = (80, 24);
 
 /// Runs the command.
 pub async fn run(args: &Top) -> Outcome {
-    // Whoever names a node that does not answer learns it now.
+    // Fail early if the seed node is unreachable.
     let seed = report(&args.node, args.access.password.as_deref()).await?;
     let mut watch = Watch::new(args, seed.identity());
     if args.once || args.output.json || !std::io::stdout().is_terminal() {
         return watch.look_once(args).await;
     }
     let mut terminal = ratatui::try_init()
-        .map_err(|error| Failure::refused(format!("this terminal cannot be drawn on: {error}")))?;
+        .map_err(|error| Failure::refused(format!("cannot initialize the terminal: {error}")))?;
     let outcome = watch.live(&mut terminal).await;
     ratatui::restore();
     outcome
 }
 
-/// What is to be drawn of what is known; nothing while no node answers.
+/// Builds the screen from the model. Returns `None` while no node responds.
 fn look(model: &Model) -> Option<Screen> {
     let survey = model.survey()?;
     let findings = judge(&survey);
@@ -81,7 +81,7 @@ fn look(model: &Model) -> Option<Screen> {
     })
 }
 
-/// The tasks that ask, and what they have told.
+/// The sampling and scanning tasks, and the model that they feed.
 struct Watch {
     every: std::time::Duration,
     password: Option<String>,
@@ -123,7 +123,8 @@ impl Watch {
         }
     }
 
-    /// Asks those that have joined, forgets those that have left, and has a walk in each shard.
+    /// Starts sampling new members, drops removed ones, and ensures that each shard has a scan
+    /// running.
     fn follow(&mut self, survey: &Survey) {
         let members: BTreeSet<&Address> =
             survey.view.members().map(|member| &member.address).collect();
@@ -141,7 +142,7 @@ impl Watch {
             if let Some(node) = quiet_member(shard, survey).filter(|_| !is_walked) {
                 let (id, password) = (shard.id.clone(), self.password.clone());
                 let walk = walk(id.clone(), node, password, self.walks.0.clone());
-                // A walk that its node's death has ended begins anew on another.
+                // If the node fails, the scan is restarted on another member.
                 let task = async move { drop(walk.await) };
                 self.walked.insert(id, self.tasks.spawn(task));
             }
@@ -155,7 +156,7 @@ impl Watch {
         }
     }
 
-    /// Prints one look at the cluster.
+    /// Waits for two samples from each node and prints one snapshot.
     async fn look_once(&mut self, args: &Top) -> Outcome {
         let deadline = Instant::now() + self.every * 10;
         let mut periods = 0;
@@ -171,7 +172,7 @@ impl Watch {
         }
         self.model.advance();
         let screen = look(&self.model)
-            .ok_or_else(|| Failure::unreachable("no node of the cluster answers any more"))?;
+            .ok_or_else(|| Failure::unreachable("no node of the cluster is reachable"))?;
         if args.output.json {
             say(json!({
                 "summary": screen.summary,
@@ -190,10 +191,10 @@ impl Watch {
 
     async fn live(&mut self, terminal: &mut ratatui::DefaultTerminal) -> Outcome {
         let broken =
-            |error: std::io::Error| Failure::refused(format!("the terminal is gone: {error}"));
+            |error: std::io::Error| Failure::refused(format!("terminal I/O failed: {error}"));
         let mut events = EventStream::new();
         let mut periods = interval(self.every);
-        let mut screen = Screen { summary: "asking the nodes".into(), ..Screen::default() };
+        let mut screen = Screen { summary: "connecting to the nodes".into(), ..Screen::default() };
         loop {
             terminal.draw(|frame| frame.render_widget(&screen, frame.area())).map_err(broken)?;
             tokio::select! {
@@ -221,7 +222,7 @@ impl Watch {
     }
 }
 
-/// Does what a key is for; `false` if that is to end.
+/// Handles a key press. Returns `false` to quit.
 fn press(screen: &mut Screen, key: KeyEvent) -> bool {
     match key.code {
         KeyCode::Char('q') | KeyCode::Esc => return false,
@@ -235,7 +236,7 @@ fn press(screen: &mut Screen, key: KeyEvent) -> bool {
     true
 }
 
-/// A node that a walk disturbs least: a follower, if one answers.
+/// Picks the node to scan: a reachable follower if there is one, to spare the leader.
 fn quiet_member(shard: &Shard, survey: &Survey) -> Option<Endpoint> {
     let answering = shard.members.iter().filter(|member| survey.report(&member.id).is_some());
     answering.max_by_key(|member| member.role == Role::Follower).map(Member::endpoint)

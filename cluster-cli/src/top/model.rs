@@ -1,5 +1,4 @@
-//! What is shown, out of what the nodes have told: rates are the difference
-//! between a node's last two samples.
+//! The data behind the `top` screen. Rates are computed from each node's last two samples.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,65 +16,63 @@ use crate::{
     view::{Member, Role},
 };
 
-/// Points of the curve of operations.
+/// The number of points kept for the throughput sparkline.
 const HISTORY: usize = 200;
 
 /// One node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Row {
-    /// Where it is.
+    /// The node's address.
     pub node: String,
     /// The letter of its shard.
     pub shard: char,
     /// Leader or follower.
     pub role: Option<Role>,
-    /// Whether it answers.
+    /// Whether the node is reachable.
     pub answers: bool,
     /// Commands per second.
     pub operations: u64,
-    /// Half of the commands end within so many microseconds.
+    /// Median command latency in microseconds.
     pub p50_us: Option<u64>,
-    /// All but one in a hundred do.
+    /// 99th percentile command latency in microseconds.
     pub p99_us: Option<u64>,
-    /// What it has allocated.
     pub memory_bytes: u64,
-    /// Of one core.
+    /// CPU usage, where 100 is one core.
     pub cpu_percent: u64,
-    /// Entries behind its leader.
+    /// Replication lag in log entries.
     pub lag_entries: Option<u64>,
     /// Connections.
     pub clients: u64,
 }
 
-/// A slot that costs more than others.
+/// A slot's CPU usage in the last interval.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HotSlot {
-    /// Which.
     pub slot: u16,
     /// The letter of its shard.
     pub shard: char,
-    /// Of one core.
+    /// CPU usage, where 100 is one core.
     pub cpu_percent: f64,
 }
 
-/// The whole cluster now.
+/// Cluster-wide totals for the last interval.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Totals {
     /// Commands per second, on all nodes.
     pub operations: u64,
-    /// Half of the commands end within so many microseconds.
+    /// Median command latency in microseconds.
     pub p50_us: Option<u64>,
-    /// All but one in a hundred do.
+    /// 99th percentile command latency in microseconds.
     pub p99_us: Option<u64>,
-    /// From clients, per second.
+    /// Network input in bytes per second.
     pub bytes_in: u64,
-    /// To clients, per second.
+    /// Network output in bytes per second.
     pub bytes_out: u64,
     /// Connections.
     pub clients: u64,
 }
 
-/// Everything that has been told.
+/// The latest samples of all nodes and the big key scans of all shards.
 #[derive(Debug, Default)]
 pub struct Model {
     nodes: BTreeMap<Address, Node>,
@@ -91,35 +88,34 @@ struct Node {
 }
 
 impl Model {
-    /// Takes what a node has told.
     pub fn take(&mut self, (address, sample): Told) {
         let last = self.nodes.remove(&address).and_then(|node| node.now.ok());
         self.nodes.insert(address, Node { before: last, now: sample });
     }
 
-    /// Drops what a node has told that is no member any more.
+    /// Drops the samples of a node that is no longer a member.
     pub fn forget(&mut self, node: &Address) {
         self.nodes.remove(node);
     }
 
-    /// Takes how far the walk over a shard's keys is.
+    /// Stores the latest state of a shard's big key scan.
     pub fn take_walk(&mut self, (shard, walk): (String, Walk)) {
         self.walks.insert(shard, walk);
     }
 
-    /// Ends a period: the curve gets its next point.
+    /// Ends an interval and appends its throughput to the history.
     pub fn advance(&mut self) {
         self.history.push_back(self.totals().operations);
         let surplus = self.history.len().saturating_sub(HISTORY);
         self.history.drain(..surplus);
     }
 
-    /// Whether every node has either told twice or does not answer.
+    /// Whether every node has two samples or is unreachable.
     pub fn is_settled(&self) -> bool {
         self.nodes.values().all(|node| node.now.is_err() || node.before.is_some())
     }
 
-    /// The cluster as the last samples show it; none while no node answers.
+    /// Builds the cluster status from the latest samples. Returns `None` while no node responds.
     pub fn survey(&self) -> Option<Survey> {
         let told = |node: &Node| node.now.as_ref().ok().map(|sample| sample.report.clone());
         let first = self.nodes.values().find_map(told)?;
@@ -187,7 +183,7 @@ impl Model {
         totals
     }
 
-    /// The slots that cost most now; none if the nodes do not count.
+    /// Returns slots by descending CPU usage, or `None` if the nodes collect no slot statistics.
     pub fn hot_slots(&self, survey: &Survey) -> Option<Vec<HotSlot>> {
         let owners = survey.view.owners();
         let mut hot = Vec::new();
@@ -211,7 +207,7 @@ impl Model {
         are_counted.then_some(hot)
     }
 
-    /// The biggest keys that were found, and how many of a hundred keys have been looked at.
+    /// Returns the biggest keys found, and the percentage of keys scanned so far.
     pub fn big_keys(&self, survey: &Survey) -> (Vec<BigKey>, u64) {
         let mut keys: Vec<BigKey> =
             self.walks.values().flat_map(|walk| walk.biggest.clone()).collect();
@@ -223,7 +219,7 @@ impl Model {
     }
 }
 
-/// How much a number grew per second.
+/// Returns the per-second increase of an `INFO` counter.
 fn rate(before: &Sample, now: &Sample, field: &str) -> f64 {
     let read = |sample: &Sample| number::<f64>(&sample.report.general, field).unwrap_or(0.0);
     let seconds = now.report.asked.duration_since(before.report.asked).as_secs_f64();
@@ -232,14 +228,14 @@ fn rate(before: &Sample, now: &Sample, field: &str) -> f64 {
 
 #[cfg(test)]
 pub mod fixture {
-    //! A cluster under load, for the tests of what shows it.
+    //! A sample cluster under load, for tests.
 
     use std::time::Duration;
 
     use super::*;
     use crate::survey::fixture::{survey, whole};
 
-    /// Six nodes after two looks, the last of which does not answer any more.
+    /// Returns six nodes after two samples. The last node failed before the second one.
     pub fn busy() -> Model {
         let mut model = Model::default();
         let start = tokio::time::Instant::now();

@@ -1,5 +1,5 @@
-//! Asks one node again and again, over one connection, for as long as somebody
-//! listens. A node that is silent delays nobody but itself.
+//! Samples one node periodically over one connection, until the receiver is dropped. An
+//! unresponsive node delays only its own task.
 
 use std::time::Duration;
 
@@ -19,24 +19,23 @@ use crate::{
     wire::Connection,
 };
 
-/// Hot slots are among those that have cost most since the node's start.
+/// Fetches the candidates for hot slots: those with the most CPU time since the node started.
 const HOTTEST: [&str; 7] = ["CLUSTER", "SLOT-STATS", "ORDERBY", "CPU-USEC", "LIMIT", "100", "DESC"];
 
-/// What a node has told at one time.
+/// One node's statistics at one point in time.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// About itself.
     pub report: Report,
-    /// How long commands have taken since its start.
+    /// The cumulative command latencies since the node started.
     pub latency: Histogram,
-    /// Microseconds that slots have cost since its start, if it counts them.
+    /// The cumulative CPU time per slot in microseconds, if the node collects it.
     pub slots: Option<Vec<(u16, u64)>>,
 }
 
-/// Where a sample comes from, and the sample, or why there is none.
+/// A node's address with its sample or the error.
 pub type Told = (Address, Result<Sample, String>);
 
-/// Sends a sample in every period.
+/// Sends one sample per interval to `out`.
 pub async fn observe(
     address: Endpoint,
     password: Option<String>,

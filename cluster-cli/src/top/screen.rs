@@ -1,7 +1,6 @@
-//! The live view as it stands in a terminal of 80 by 24 and larger.
+//! Renders the `top` screen, for terminals of 80 by 24 characters and larger.
 //!
-//! Colours only repeat what words say: without them, or with `NO_COLOR`, nothing
-//! is missing.
+//! Color never carries information on its own, so nothing is lost with `NO_COLOR`.
 
 use ratatui::{
     buffer::Buffer,
@@ -20,22 +19,22 @@ use crate::{
     view::Role,
 };
 
-/// What the nodes are sorted by.
+/// The sort order of the node table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Order {
-    /// Their shards, leaders first.
+    /// By shard, leaders first.
     #[default]
     Shard,
     /// The busiest first.
     Operations,
     /// The largest first.
     Memory,
-    /// Those that are furthest behind first.
+    /// The highest replication lag first.
     Lag,
 }
 
 impl Order {
-    /// The one after it, in a circle.
+    /// Returns the following order, wrapping around.
     pub fn next(self) -> Self {
         match self {
             Self::Shard => Self::Operations,
@@ -65,30 +64,26 @@ impl Order {
     }
 }
 
-/// Everything that is to be seen.
+/// The contents and the UI state of the screen.
 #[derive(Clone, Debug, Default)]
 pub struct Screen {
-    /// The cluster in a line.
+    /// The one-line cluster summary.
     pub summary: String,
-    /// Whether something is wrong with it.
+    /// Whether the cluster is degraded or broken.
     pub is_ill: bool,
-    /// Its sums.
     pub totals: Totals,
     /// Operations per second, the newest last.
     pub history: Vec<u64>,
-    /// Its nodes.
     pub rows: Vec<Row>,
-    /// None if the nodes do not count.
+    /// `None` if the nodes collect no slot statistics.
     pub hot_slots: Option<Vec<HotSlot>>,
-    /// The biggest that were found.
     pub big_keys: Vec<BigKey>,
-    /// Of a hundred keys.
+    /// The percentage of keys that the big key scans have covered.
     pub looked_at: u64,
-    /// How the nodes are sorted.
     pub order: Order,
-    /// So many nodes are above the first that is shown.
+    /// The number of node rows scrolled out of view.
     pub scrolled: usize,
-    /// Nothing new is shown.
+    /// Updates are suspended.
     pub is_paused: bool,
 }
 
@@ -177,8 +172,8 @@ impl Screen {
         let mut lines =
             vec![Line::from(format!("{:<30}", "HOT SLOTS           CPU")).style(HEADING)];
         match &self.hot_slots {
-            None => lines.push(Line::from("the nodes do not count them")),
-            Some(slots) if slots.is_empty() => lines.push(Line::from("all are idle")),
+            None => lines.push(Line::from("slot statistics are disabled")),
+            Some(slots) if slots.is_empty() => lines.push(Line::from("no activity")),
             Some(slots) => lines.extend(slots.iter().map(|hot| {
                 let percent = format!("{:.1} %", hot.cpu_percent);
                 Line::from(format!("{:<6} shard {:<4}{percent:>8}", hot.slot, hot.shard))
@@ -190,7 +185,7 @@ impl Screen {
     fn draw_big_keys(&self, area: Rect, buffer: &mut Buffer) {
         let title = match self.looked_at {
             100 => "BIG KEYS".to_owned(),
-            percent => format!("BIG KEYS  among {percent} % of all so far"),
+            percent => format!("BIG KEYS  {percent} % scanned"),
         };
         let width = usize::from(area.width);
         let mut lines = vec![Line::from(format!("{title:<width$}")).style(HEADING)];
@@ -201,7 +196,7 @@ impl Screen {
     }
 
     fn draw_keys(&self, area: Rect, buffer: &mut Buffer) {
-        let pause = if self.is_paused { "go on (paused)" } else { "pause" };
+        let pause = if self.is_paused { "resume (paused)" } else { "pause" };
         let sort = format!("sort ({})", self.order.name());
         let keys = [("q", "quit"), ("p", pause), ("s", &sort), ("up/down", "scroll")];
         let spans = keys.iter().flat_map(|(key, meaning)| {
@@ -246,7 +241,7 @@ fn with_unit(microseconds: Option<u64>) -> String {
     milliseconds(microseconds) + unit
 }
 
-/// Microseconds as milliseconds, with as many digits as are worth reading.
+/// Formats microseconds as milliseconds, with two decimals below 10 ms.
 fn milliseconds(microseconds: Option<u64>) -> String {
     match microseconds {
         None => "-".into(),
@@ -255,7 +250,7 @@ fn milliseconds(microseconds: Option<u64>) -> String {
     }
 }
 
-/// The view without a terminal: its lines as plain text.
+/// Renders the screen as plain text.
 pub fn text(screen: &Screen, width: u16, height: u16) -> String {
     let area = Rect::new(0, 0, width, height);
     let mut buffer = Buffer::empty(area);

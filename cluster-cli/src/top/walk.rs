@@ -1,5 +1,4 @@
-//! Looks for the biggest keys of one shard: a walk over all its keys, a few at a
-//! time, on a follower if there is one.
+//! Finds the biggest keys of one shard with an incremental `SCAN`, on a follower if there is one.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -13,38 +12,37 @@ use crate::{
     wire::{Connection, PATIENCE, Read},
 };
 
-/// Between two steps: the walk takes a few hundredths of the node's time.
+/// The pause between steps, which limits the scan to a few percent of the node's time.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Between the end of a walk and the next.
+/// The pause between complete scans.
 const REST: Duration = Duration::from_secs(30);
 const KEYS_PER_STEP: &str = "500";
-/// So many of the biggest are remembered.
+/// The number of biggest keys to keep.
 pub const KEPT: usize = 20;
 
-/// One of the biggest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BigKey {
-    /// What it takes in memory.
+    /// The key's `MEMORY USAGE`.
     pub bytes: u64,
-    /// Its type.
+    /// The key's `TYPE`.
     pub kind: String,
-    /// Its name, with whatever cannot be shown escaped.
+    /// The key name, with unprintable characters escaped.
     pub name: String,
 }
 
-/// What a walk has found.
+/// The state of one scan.
 #[derive(Clone, Debug, Default)]
 pub struct Walk {
-    /// How much of the shard has been looked at, from 0 to 1.
+    /// The fraction of the shard scanned, from 0 to 1.
     pub part: f64,
-    /// The biggest of them, in order.
+    /// The biggest keys so far, in descending size.
     pub biggest: Vec<BigKey>,
 }
 
-/// The id of a shard, and what its walk has found.
+/// A shard ID and the state of its scan.
 pub type Found = (String, Walk);
 
-/// Walks until nobody listens or the node does not answer any more.
+/// Scans repeatedly until the receiver is dropped or the node fails.
 pub async fn walk(
     shard: String,
     address: Endpoint,
@@ -66,7 +64,7 @@ pub async fn walk(
             let is_over = cursor == "0";
             seen += keys.items().len();
             walk.part = if is_over { 1.0 } else { (seen as f64 / total.max(1) as f64).min(0.99) };
-            // What a whole walk has found stands until the next one is over.
+            // Keep showing the last complete scan until the next one finishes.
             if (is_first || is_over) && out.send((shard.clone(), walk.clone())).await.is_err() {
                 return Ok(());
             }

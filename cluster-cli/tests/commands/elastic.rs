@@ -1,4 +1,4 @@
-//! Nodes, shards and slots that come, go and move.
+//! Tests of the commands that add and remove nodes and shards, and migrate slots.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::{
     json,
 };
 
-/// Runs the tool against the first node, and expects it to succeed.
+/// Runs `cluster-cli` against the first node and asserts that it succeeds.
 async fn succeed(nodes: &Fakes, arguments: &[&str]) -> String {
     let output = cluster_cli(&[arguments, &["--node", &nodes.address(0)]].concat()).await;
     assert_eq!(output.status.code(), Some(0), "{arguments:?}: {}", text(&output));
@@ -23,7 +23,7 @@ fn slot_counts(shards: &[Value]) -> Vec<u64> {
     shards.iter().map(|shard| shard["slot_count"].as_u64().expect("a number")).collect()
 }
 
-/// Two shards of one node, and some nodes that are alone.
+/// Starts a cluster of two single-node shards, plus `others` standalone nodes.
 async fn two_shards_and(others: usize) -> Fakes {
     let nodes = Fakes::start(&vec![Manner::Good; 2 + others]).await;
     let output = nodes.create_of(2, &["--replicas", "0"]).await;
@@ -36,7 +36,7 @@ async fn slots_move_to_where_they_are_wanted() {
     let nodes = two_shards_and(0).await;
     let output = succeed(&nodes, &["reshard", "--yes", "--to", "B", "--count", "1000"]).await;
     assert!(
-        output.contains("1,000 slots in all") && output.contains("moved 1,000 slots"),
+        output.contains("1,000 slots in total") && output.contains("migrated 1,000 slots"),
         "{output}"
     );
     assert_eq!(slot_counts(&shards(&nodes).await), [7192, 9192]);
@@ -44,7 +44,7 @@ async fn slots_move_to_where_they_are_wanted() {
     succeed(&nodes, &["reshard", "--yes", "--to", &to, "--slots", "16383,9000-9001"]).await;
     assert_eq!(slot_counts(&shards(&nodes).await), [7195, 9189]);
     let output = succeed(&nodes, &["reshard", "--yes", "--to", "A", "--slots", "16383"]).await;
-    assert!(output.contains("there already"), "{output}");
+    assert!(output.contains("already owns"), "{output}");
     succeed(&nodes, &["rebalance", "--yes"]).await;
     assert_eq!(slot_counts(&shards(&nodes).await), [8192, 8192]);
     let output = succeed(&nodes, &["rebalance", "--yes"]).await;

@@ -1,5 +1,5 @@
-//! Nodes that are only their answers: enough of `quoris-node` to watch the tool
-//! at work, and to fail in ways that a real one does once in a thousand times.
+//! Fake nodes with canned replies: enough of `quoris-node` to run `cluster-cli`, and to inject
+//! failures that are rare in a real node.
 
 use std::{
     collections::BTreeMap,
@@ -18,14 +18,14 @@ use tokio::{
 
 use crate::moves::{Move, give};
 
-/// What a fake node does when it is given a plan.
+/// How a fake node responds to a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// Takes it and says so.
+    /// Accepts the plan and replies.
     Good,
-    /// Takes it and breaks the connection off before it says so, once.
+    /// Accepts the plan but closes the connection before replying, once.
     Abrupt,
-    /// Says that it will not.
+    /// Replies with an error.
     Stubborn,
 }
 
@@ -41,7 +41,7 @@ struct State {
     killed: Vec<NodeId>,
 }
 
-/// Some nodes that know each other as soon as they are given a plan.
+/// A set of fake nodes that share one cluster state.
 pub struct Fakes {
     state: Arc<Mutex<State>>,
     tasks: Vec<JoinHandle<()>>,
@@ -49,7 +49,7 @@ pub struct Fakes {
 }
 
 impl Fakes {
-    /// Fresh nodes on free ports.
+    /// Starts one empty node per behavior, on free ports.
     pub async fn start(manners: &[Manner]) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
         let (mut tasks, mut ports) = (Vec::new(), Vec::new());
@@ -67,17 +67,16 @@ impl Fakes {
         Self { state, tasks, ports }
     }
 
-    /// The address of a node, as the tool is given it.
     pub fn address(&self, place: usize) -> String {
         format!("127.0.0.1:{}", self.ports[place])
     }
 
-    /// `create --yes` over all of them.
+    /// Runs `create --yes` with all nodes.
     pub async fn create(&self, options: &[&str]) -> Output {
         self.create_of(self.ports.len(), options).await
     }
 
-    /// `create --yes` over the first ones.
+    /// Runs `create --yes` with the first `count` nodes.
     pub async fn create_of(&self, count: usize, options: &[&str]) -> Output {
         let addresses: Vec<String> = (0..count).map(|place| self.address(place)).collect();
         let nodes = addresses.iter().map(String::as_str);
@@ -100,7 +99,7 @@ impl Fakes {
     }
 }
 
-/// Runs the tool and waits for it.
+/// Runs `cluster-cli` to completion.
 pub async fn cluster_cli(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_cluster-cli"))
         .args(arguments)
@@ -112,7 +111,7 @@ pub async fn cluster_cli(arguments: &[&str]) -> Output {
         .expect("cargo built the tool")
 }
 
-/// What it printed.
+/// Returns standard output followed by standard error.
 pub fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
@@ -121,7 +120,7 @@ async fn serve(listener: TcpListener, id: NodeId, state: Arc<Mutex<State>>) {
     // Connections live in this task, so that killing it closes them all.
     let mut connections = tokio::task::JoinSet::new();
     loop {
-        let (stream, _) = listener.accept().await.expect("the test goes on");
+        let (stream, _) = listener.accept().await.expect("accepting on loopback succeeds");
         connections.spawn(converse(stream, id, state.clone()));
     }
 }
@@ -157,7 +156,7 @@ async fn read_number(stream: &mut BufReader<TcpStream>, kind: char) -> Option<us
 }
 
 impl State {
-    /// The reply to one command; none breaks the connection off.
+    /// Returns the reply to one command, or `None` to close the connection.
     fn answer(&mut self, id: NodeId, command: &[&str]) -> Option<String> {
         Some(match command {
             ["PING"] => "+PONG\r\n".into(),
@@ -181,7 +180,7 @@ impl State {
             ["CLUSTER", "MIGRATION", "STATUS", "ALL"] => self.moves(),
             ["CLUSTER", "MIGRATION", verb, "ID", name] => {
                 let found = self.moves.iter_mut().find(|one| one.id == *name);
-                found.expect("the tool names jobs that it was told of").take(verb);
+                found.expect("cluster-cli names only existing jobs").take(verb);
                 "+OK\r\n".into()
             }
             ["CLUSTER", "INVITE", node, _, port, bus_port, home @ ..] => {
@@ -238,7 +237,7 @@ impl State {
     }
 
     fn form(&mut self, id: NodeId, sealed: &str) -> Option<String> {
-        assert!(!sealed.contains("secret"), "anybody could read this on the way");
+        assert!(!sealed.contains("secret"), "the plan must not be sent in plaintext");
         let plan = plan_key(id).read(sealed.as_bytes()).expect("the tool sends a valid plan");
         assert!(plan.secret.is_some(), "a cluster made by the tool has a secret");
         let manner = self.manners[&id];
@@ -255,7 +254,7 @@ impl State {
         (manner == Manner::Good).then(|| "+OK\r\n".into())
     }
 
-    /// All nodes agree.
+    /// Applies a change to every node's plan.
     fn change(&mut self, change: impl Fn(&mut Plan)) {
         self.plans.values_mut().for_each(change);
     }
@@ -266,7 +265,7 @@ impl State {
         "+OK\r\n".into()
     }
 
-    /// Each time that somebody asks, every job is a step further.
+    /// Advances every job by one step and returns the status reply.
     fn moves(&mut self) -> String {
         for place in 0..self.moves.len() {
             if self.moves[place].advance() {
@@ -289,7 +288,7 @@ impl State {
         let (shard, key) = match home {
             ["SHARD", shard, "KEY", key] => ((*shard).to_owned(), key),
             ["NEWSHARD", "KEY", key] => ("ee".repeat(20), key),
-            _ => panic!("the tool says {home:?}"),
+            _ => panic!("unexpected arguments {home:?}"),
         };
         let number = |text: &str| text.parse::<u16>().expect("a port");
         let guest = json!({
@@ -339,7 +338,7 @@ fn bulk(text: &str) -> String {
     format!("${}\r\n{text}\r\n", text.len())
 }
 
-/// What a node has noted: about itself, or about another, of which others tell too.
+/// Encodes one element of a `CLUSTER EVENTS` reply. Shared events are reported by several nodes.
 fn event(at_ms: u64, is_shared: bool, name: &str, port: u16) -> String {
     let json = format!(r#"{{"event":"{name}","node":{port},"silent_ms":{at_ms}}}"#);
     let (id, shared) = (format!("{at_ms}-0"), u8::from(is_shared));

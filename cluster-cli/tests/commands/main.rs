@@ -1,5 +1,5 @@
-//! The tool as a process, against nodes that are only their answers: what it
-//! prints, what it exits with, and what it does when forming goes wrong.
+//! Runs the `cluster-cli` binary against fake nodes, and checks its output, exit codes and handling
+//! of failures.
 
 mod elastic;
 mod fake;
@@ -57,7 +57,7 @@ async fn a_node_that_refuses_the_plan_is_named() {
     );
     let again = nodes.create(&[]).await;
     assert_eq!(again.status.code(), Some(4), "{}", text(&again));
-    assert!(text(&again).contains("but not all of them were"), "{}", text(&again));
+    assert!(text(&again).contains("but some of them have not received it"), "{}", text(&again));
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn nothing_happens_without_a_yes_or_in_a_dry_run() {
     assert!(text(&unasked).contains("add --yes"), "{}", text(&unasked));
     let dry = cluster_cli(&["create", a, b, c, "--dry-run", "--json"]).await;
     assert_eq!(dry.status.code(), Some(0), "{}", text(&dry));
-    assert!(json(&dry)["secret"].is_null(), "a secret is nothing to look at: {}", text(&dry));
+    assert!(json(&dry)["secret"].is_null(), "the secret must not be printed: {}", text(&dry));
     assert_eq!(nodes.formed_count(), 0);
 }
 
@@ -124,7 +124,7 @@ async fn the_nodes_tell_one_story() {
     let output = cluster_cli(&["log", "events", &address]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 3, "{}", text(&output));
-    assert!(text(&output).contains(&format!("without the events of {}", nodes.address(2))));
+    assert!(text(&output).contains(&format!("skipping the events of {}", nodes.address(2))));
 }
 
 #[tokio::test]

@@ -1,11 +1,10 @@
-//! Slots that move between shards which are only a plan.
+//! Simulated slot migrations, which only edit the fake cluster's plan.
 
 use quoris_topology::{Plan, ShardId, Slot, SlotRange};
 
 /// A job of a fake cluster.
 #[derive(Clone, Debug)]
 pub struct Move {
-    /// Its name.
     pub id: String,
     slots: Vec<SlotRange>,
     from: ShardId,
@@ -17,11 +16,12 @@ pub struct Move {
 const KEYS: u64 = 100;
 
 impl Move {
-    /// `SLOTSRANGE first last … NODE id …`: a job for each target, numbered from `number` on.
+    /// Parses `SLOTSRANGE first last … NODE id …` into one job per target, with IDs starting at
+    /// `number`.
     pub fn read(words: &[&str], plan: &Plan, number: usize) -> Vec<Self> {
         let mut jobs = Vec::new();
         for block in words.split(|word| *word == "SLOTSRANGE").skip(1) {
-            let [bounds @ .., "NODE", node] = block else { panic!("the tool says {words:?}") };
+            let [bounds @ .., "NODE", node] = block else { panic!("unexpected arguments {words:?}") };
             let node = plan.node(node.parse().expect("an id")).expect("a node of the cluster");
             let slot = |word: &str| word.parse::<u16>().expect("a slot");
             let (bounds, []) = bounds.as_chunks::<2>() else { panic!("half a range in {words:?}") };
@@ -44,7 +44,7 @@ impl Move {
         jobs
     }
 
-    /// Takes a step; whether it was the one that gives the slots away.
+    /// Advances the job by one step. Returns `true` when this step completes it.
     pub fn advance(&mut self) -> bool {
         if self.state != "streaming" {
             return false;
@@ -57,17 +57,17 @@ impl Move {
         true
     }
 
-    /// Does what `CLUSTER MIGRATION` says.
+    /// Applies a `CLUSTER MIGRATION` subcommand.
     pub fn take(&mut self, verb: &str) {
         self.state = match verb {
             "PAUSE" => "paused",
             "RESUME" => "streaming",
             "CANCEL" => "cancelled",
-            _ => panic!("the tool says {verb}"),
+            _ => panic!("unexpected subcommand {verb}"),
         };
     }
 
-    /// As `CLUSTER MIGRATION STATUS` tells it.
+    /// Returns the job's fields in `CLUSTER MIGRATION STATUS`.
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         let slots: Vec<String> = self.slots.iter().map(ToString::to_string).collect();
         vec![
@@ -85,7 +85,7 @@ impl Move {
     }
 }
 
-/// The slots belong to the target from now on.
+/// Transfers the job's slots to its target in the plan.
 pub fn give(plan: &mut Plan, job: &Move) {
     for shard in &mut plan.shards {
         let moves = |slot: Slot| job.slots.iter().any(|range| range.contains(slot));

@@ -1,4 +1,4 @@
-//! The nodes of the process, and how they are asked.
+//! Registry of the nodes in this process, and the channel through which other threads query them.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,23 +13,23 @@ use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-/// How long a node may take to answer. It does between two turns of its loop.
+/// Timeout for a query. A node answers between two iterations of its event loop.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long one may take where another can answer as well.
+/// Shorter timeout for a query that another node can answer instead.
 const HASTE: Duration = Duration::from_millis(500);
 
-/// What may be on its way between a node and a client that speaks to it through here.
+/// Buffer size of an in-memory client connection, per direction.
 const STREAM_BYTES: usize = 64 << 10;
 
 /// Capacity of a node's queue. Far above the number of admin connections, so that a flood of requests
 /// does not fill the queue of a healthy node and fail its readiness probe.
 const QUESTIONS_MAX: usize = 4096;
 
-/// What a node is asked.
+/// A request to a node thread.
 enum Question {
     Metrics {
-        /// None for the process itself.
+        /// `None` for requests from the process itself, which need no authorization.
         by: Option<Asker>,
         answer: oneshot::Sender<Result<Vec<Sample>, Denied>>,
     },
@@ -45,24 +45,24 @@ enum Question {
     Members {
         answer: oneshot::Sender<Vec<Member>>,
     },
-    /// Somebody at `peer` wants to speak to it as a client.
+    /// Serve `stream` as a client connection from `peer`.
     Client {
         stream: DuplexStream,
         peer: SocketAddr,
     },
 }
 
-/// Who wants to know.
+/// The origin and credentials of an HTTP request.
 #[derive(Clone, Debug)]
 pub(crate) struct Asker {
     pub(crate) peer: IpAddr,
     /// The DNS name that the request was addressed to, if any.
     pub(crate) host: Option<String>,
-    /// Name and password, if any were given.
+    /// User name and password, if the request has any.
     pub(crate) credentials: Option<(String, String)>,
 }
 
-/// Why a node withholds its metrics.
+/// Why a node rejects a metrics request.
 pub(crate) enum Denied {
     Credentials,
     Host,
@@ -82,22 +82,21 @@ impl Asker {
     }
 }
 
-/// What is known of a node from outside its thread.
+/// The result of querying a node from another thread.
 pub(crate) enum Told<T> {
     Answer(T),
-    /// It is being started, or has stopped.
+    /// The node is starting or has stopped.
     Absent,
-    /// Its thread is busy, or hangs.
+    /// The node thread is busy or hung.
     Silent,
 }
 
-/// Where the nodes of a process can be found, by their ports. Cheap to clone.
+/// The nodes of a process, indexed by port. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Board(Arc<Mutex<Nodes>>);
 
 type Nodes = BTreeMap<u16, Option<Present>>;
 
-/// A node that runs.
 #[derive(Clone)]
 struct Present {
     /// 40 hex digits.
@@ -105,7 +104,7 @@ struct Present {
     questions: mpsc::Sender<Question>,
 }
 
-/// A node's place on the board, which it gives up when this is dropped.
+/// A node's entry in the [`NodeRegistry`]. Dropping it marks the node as not running.
 pub struct Seat {
     board: Board,
     port: u16,
@@ -113,7 +112,7 @@ pub struct Seat {
 }
 
 impl Board {
-    /// One for nodes on these ports, none of which runs yet.
+    /// Creates a registry for the nodes on `ports`, none of which is running yet.
     pub fn new(ports: impl IntoIterator<Item = u16>) -> Self {
         let board = Self::default();
         board.nodes().extend(ports.into_iter().map(|port| (port, None)));
@@ -124,19 +123,18 @@ impl Board {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The node on this port, of this id, answers from now on.
+    /// Marks the node on `port` as running under the node ID `id`.
     pub fn join(&self, port: u16, id: String) -> Seat {
         let (sender, questions) = mpsc::channel(QUESTIONS_MAX);
         self.nodes().insert(port, Some(Present { id, questions: sender }));
         Seat { board: self.clone(), port, questions }
     }
 
-    /// The ids of the nodes that run.
     pub(crate) fn present(&self) -> Vec<String> {
         self.nodes().values().flatten().map(|node| node.id.clone()).collect()
     }
 
-    /// The nodes of the cluster, as the first of these that answers soon knows them.
+    /// Returns the cluster's members according to the first local node that responds in time.
     pub(crate) async fn members(&self) -> Vec<Member> {
         let nodes: Vec<_> = self.nodes().values().flatten().cloned().collect();
         for node in nodes {
@@ -150,7 +148,8 @@ impl Board {
         Vec::new()
     }
 
-    /// [`Gateway::accepts_host`] on the first running node; `None` if that does not answer.
+    /// Calls [`Gateway::accepts_host`] on the first running node. Returns `None` if it does not
+    /// respond.
     pub(crate) async fn accepts_host(&self, host: &str, user: &str) -> Option<bool> {
         let node = self.nodes().values().flatten().next().cloned()?;
         let (answer, answered) = oneshot::channel();
@@ -159,16 +158,16 @@ impl Board {
         timeout(PATIENCE, answered).await.ok()?.ok()
     }
 
-    /// A connection to a node of this process, for a client at `peer`. None if it does not run or has
-    /// too much to do.
+    /// Opens an in-memory connection to a local node on behalf of a client at `peer`. Returns
+    /// `None` if the node is not running or its queue is full.
     pub(crate) fn connect(&self, id: &str, peer: SocketAddr) -> Option<DuplexStream> {
         let node = self.nodes().values().flatten().find(|node| node.id == id).cloned()?;
         let (ours, stream) = duplex(STREAM_BYTES);
         node.questions.try_send(Question::Client { stream, peer }).ok().map(|()| ours)
     }
 
-    /// The metrics of every node; an error in place of those of a node that says that this asker may
-    /// not see them. Nobody in particular is the process itself.
+    /// Returns the metrics of every node, or an error for each node that denies the requester
+    /// access. Without a requester, authorization is skipped.
     pub(crate) async fn metrics(
         &self,
         by: Option<&Asker>,
@@ -176,7 +175,7 @@ impl Board {
         self.ask(|answer| Question::Metrics { by: by.cloned(), answer }).await
     }
 
-    /// The [`readiness`] of every node.
+    /// Returns the [`readiness`] of every node.
     pub(crate) async fn readiness(
         &self,
         with_topology: bool,
@@ -189,7 +188,7 @@ impl Board {
         question: impl Fn(oneshot::Sender<T>) -> Question,
     ) -> Vec<(u16, Told<T>)> {
         let nodes: Vec<_> = self.nodes().iter().map(|(port, node)| (*port, node.clone())).collect();
-        // All are asked before the first is listened to.
+        // Send all queries before awaiting the first response.
         let asked = nodes.into_iter().map(|(port, node)| {
             let (answer, answered) = oneshot::channel();
             let is_asked = node.map(|node| node.questions.try_send(question(answer)).is_ok());
@@ -214,10 +213,10 @@ impl Board {
 }
 
 impl Seat {
-    /// Answers for a node, on its thread, for as long as it runs.
+    /// Serves queries until dropped. Must run on the node thread.
     pub async fn answer_for(mut self, gateway: Rc<Gateway>) {
         while let Some(question) = self.questions.recv().await {
-            // Who has asked may have lost patience.
+            // The requester may have timed out, so send errors are ignored.
             match question {
                 Question::Metrics { by, answer } => {
                     if !answer.is_closed() {

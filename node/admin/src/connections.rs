@@ -17,7 +17,7 @@ pub(crate) struct Connections {
     authenticated: Arc<Semaphore>,
 }
 
-/// One of them. Releases its place when dropped.
+/// A registered connection. Dropping it frees its slot.
 pub(crate) struct Connection {
     all: Arc<Connections>,
     id: u64,

@@ -1,20 +1,21 @@
-//! What the dashboard gets its facts through: commands of the user who has logged in.
+//! The dashboard's JSON API. Commands run with the permissions of the logged-in user.
 //!
-//! | request | does |
+//! | request | purpose |
 //! |---|---|
-//! | `POST /api/login` | `{"user", "password"}`, or `{}` where none is needed: `{"session", "user"}` |
-//! | `POST /api/logout` | forgets the session |
-//! | `POST /api/run` | says commands to nodes of the cluster: see [`Run`] |
-//! | `POST /api/survey` | how the cluster is: see [`quoris_survey`] |
-//! | `POST /api/directives` | what can be configured, as in the manual |
+//! | `POST /api/login` | takes `{"user", "password"}`, or `{}` if none is needed; returns `{"session", "user"}` |
+//! | `POST /api/logout` | ends the session |
+//! | `POST /api/run` | runs commands on cluster nodes; see [`RunRequest`] |
+//! | `POST /api/survey` | returns the cluster status and diagnostics |
+//! | `POST /api/directives` | returns the configuration reference |
 //!
-//! A node of this process is spoken to in memory, as by a client at the browser's address, so that it
-//! applies protected mode, passwords and rights itself. The others are spoken to as any client would.
-//! A browser names nodes by their ids, never by an address, so there is no way from here to anything
-//! else.
+//! A local node is reached through an in-memory connection that carries the browser's address, so
+//! the node itself enforces protected mode, passwords and ACLs. Remote nodes are reached over TCP
+//! like any client would. The browser identifies nodes only by ID, never by address, so the API
+//! cannot be used to reach other servers.
 //!
-//! A session is a header that only the page itself can send. A browser sends no cookie and no password on
-//! its own account, so pages of other sites have nothing to ride on; [`crate::guard`] does the rest.
+//! The session token travels in a header that only the dashboard page can set. There are no cookies
+//! or other credentials that a browser would attach to a cross-site request; [`crate::csrf`] has
+//! the remaining checks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -43,20 +44,19 @@ use crate::guard;
 use crate::json::Json;
 use crate::speak::{Command, Credentials, Route, Silence, converse};
 
-/// A session that nobody uses is over after this.
 const IDLE: Duration = Duration::from_hours(1);
-/// Who logs in beyond that ends the session that was idle for longest.
+/// A login beyond this limit evicts the least recently used session.
 const SESSIONS_MAX: usize = 256;
-/// How long a node may take to answer, unless the page says otherwise.
+/// Command timeout if the request does not specify one.
 const PATIENCE_MS: u64 = 5_000;
-/// The same where a person watches.
+/// Timeout for the status query, which the dashboard displays live.
 const HASTE_MS: u64 = 3_000;
 const PATIENCE_MS_MAX: u64 = 60_000;
 
-/// Random bytes that nobody can guess.
+/// A source of cryptographically secure random bytes.
 pub(crate) type Secret = fn() -> [u8; 20];
 
-/// Who has logged in, and how nodes are reached.
+/// Dashboard sessions and the means to reach nodes.
 pub(crate) struct Door {
     board: Board,
     secret: Secret,
@@ -70,7 +70,7 @@ struct Session {
     used: Instant,
 }
 
-/// An answer: a status and JSON.
+/// An HTTP status and a JSON body.
 pub(crate) type Answer = (StatusCode, Vec<u8>);
 
 #[derive(Deserialize)]
@@ -79,18 +79,19 @@ struct Login {
     password: Option<String>,
 }
 
-/// What is to be said, and to whom.
+/// The body of `POST /api/run`.
 #[derive(Deserialize)]
 pub(crate) struct Run {
-    /// Ids of nodes; a node of this process if there are none, and `*` for all of the cluster.
+    /// Target node IDs. Empty selects one local node, and `["*"]` all nodes of the cluster.
     #[serde(default)]
     nodes: Vec<String>,
     commands: Vec<Command>,
+    /// Timeout per node, in milliseconds.
     #[serde(default)]
     patience_ms: Option<u64>,
 }
 
-/// What came of it, for one node.
+/// One node's replies, or the reason why it gave none.
 #[derive(Serialize)]
 struct Told {
     id: String,
@@ -100,7 +101,7 @@ struct Told {
     replies: Vec<Reply>,
 }
 
-#[expect(clippy::ptr_arg, reason = "serde hands over the field")]
+#[expect(clippy::ptr_arg, reason = "serde passes a reference to the field")]
 fn as_json<S: Serializer>(replies: &Vec<Reply>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(replies.iter().map(Json))
 }
@@ -114,7 +115,7 @@ impl Door {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets somebody in whom a node lets in.
+    /// Creates a session if a local node accepts the credentials.
     pub(crate) async fn login(&self, body: &[u8], peer: SocketAddr, host: Option<&str>) -> Answer {
         let Ok(Login { user, password }) = serde_json::from_slice(body) else { return malformed() };
         let user = user.filter(|user| !user.is_empty());
@@ -156,11 +157,12 @@ impl Door {
         match self.board.accepts_host(host, user).await {
             Some(true) => Ok(()),
             Some(false) => Err(problem(StatusCode::FORBIDDEN, guard::HOST_DENIED)),
-            None => Err(problem(StatusCode::SERVICE_UNAVAILABLE, "This node does not answer.")),
+            None => Err(problem(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding.")),
         }
     }
 
-    /// Whose session it is; nothing if it is over.
+    /// Returns the session's credentials and resets its idle timer. `None` if it is unknown or
+    /// expired.
     fn holder(&self, session: &str) -> Option<Credentials> {
         let mut sessions = self.sessions();
         let session = sessions.get_mut(session).filter(|session| session.used.elapsed() < IDLE)?;
@@ -168,7 +170,7 @@ impl Door {
         Some(session.credentials.clone())
     }
 
-    /// Says commands to some nodes at the same time.
+    /// Handles `POST /api/run`.
     pub(crate) async fn run(
         self: &Arc<Self>,
         session: &str,
@@ -203,7 +205,7 @@ impl Door {
         written(&self.ask(members, &credentials, peer, commands, patience).await)
     }
 
-    /// Asks several nodes at the same time.
+    /// Runs `commands` on all `members` concurrently.
     async fn ask(
         self: &Arc<Self>,
         members: Vec<Member>,
@@ -229,8 +231,8 @@ impl Door {
         asked.join_all().await
     }
 
-    /// How the cluster is, in the words of `cluster-cli status --json`, with the `INFO` of every node that
-    /// answers.
+    /// Returns the cluster status in the format of `cluster-cli status --json`, plus the `INFO`
+    /// fields of every node that responds.
     pub(crate) async fn survey(self: &Arc<Self>, session: &str, peer: SocketAddr) -> Answer {
         let Some(credentials) = self.holder(session) else { return over() };
         let members = self.board.members().await;
@@ -262,7 +264,7 @@ impl Door {
         });
         let Some(first) = first.cloned() else {
             let error = reports.into_values().find_map(Result::err);
-            let text = error.unwrap_or_else(|| "No node runs here.".to_owned());
+            let text = error.unwrap_or_else(|| "No node is running in this process.".to_owned());
             return problem(StatusCode::SERVICE_UNAVAILABLE, &text);
         };
         let survey = Survey::of(&first, reports);
@@ -273,7 +275,7 @@ impl Door {
         written(&document)
     }
 
-    /// Speaks to a node of this process, whichever answers.
+    /// Runs `commands` on the first local node that accepts a connection.
     async fn say_here(
         &self,
         credentials: &Credentials,
@@ -283,7 +285,7 @@ impl Door {
     ) -> Result<Vec<Reply>, Answer> {
         let stream = self.board.present().iter().find_map(|id| self.board.connect(id, peer));
         let Some(stream) = stream else {
-            return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "No node runs here."));
+            return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "No node is running in this process."));
         };
         let said = converse(Route::Local(stream), credentials, commands);
         match timeout(Duration::from_millis(patience_ms), said).await {
@@ -295,11 +297,11 @@ impl Door {
             Ok(Err(Silence::Broken(error))) => {
                 Err(problem(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()))
             }
-            Err(_) => Err(problem(StatusCode::SERVICE_UNAVAILABLE, "This node does not answer.")),
+            Err(_) => Err(problem(StatusCode::SERVICE_UNAVAILABLE, "This node is not responding.")),
         }
     }
 
-    /// Speaks to a node of the cluster; an error is why it has not answered.
+    /// Runs `commands` on one member. The error is a message for the dashboard.
     async fn say_to(
         &self,
         member: &Member,
@@ -314,7 +316,7 @@ impl Door {
         } else {
             let address = member.address.as_deref();
             let address =
-                address.ok_or("it serves clients by TLS only, and has to be asked itself")?;
+                address.ok_or("the node only accepts TLS clients; open its own dashboard")?;
             let permit = timeout(patience, self.outbound.acquire()).await;
             let _permit = permit.map_err(|_| "too many concurrent dashboard requests")?;
             let Member { id, cluster, shard, .. } = member.clone();
@@ -325,11 +327,11 @@ impl Door {
             Ok(Ok(replies)) => Ok(replies),
             Ok(Err(Silence::Refused(text))) => Err(text),
             Ok(Err(Silence::Broken(error))) => Err(format!("the connection failed: {error}")),
-            Err(_) => Err("it does not answer".to_owned()),
+            Err(_) => Err("the node is not responding".to_owned()),
         }
     }
 
-    /// Every directive, with what the manual says of it.
+    /// Returns every directive with its reference documentation.
     pub(crate) fn directives(&self, session: &str) -> Answer {
         if self.holder(session).is_none() {
             return over();
@@ -345,7 +347,7 @@ impl Door {
     }
 }
 
-/// What a node has said of itself and the others.
+/// Parses one node's replies to the status commands.
 fn report(replies: &[Reply], member: Option<&Member>, asked: Instant) -> Result<Report, String> {
     let address = member.and_then(|member| member.address.as_deref()?.parse().ok());
     let address = address.unwrap_or_else(|| Address::new("127.0.0.1", 0));
@@ -358,19 +360,18 @@ fn user_name(credentials: &Credentials) -> &str {
 }
 
 fn written(value: &(impl Serialize + ?Sized)) -> Answer {
-    (StatusCode::OK, serde_json::to_vec(value).expect("all of it can be JSON"))
+    (StatusCode::OK, serde_json::to_vec(value).expect("the value serializes to JSON"))
 }
 
-/// Why there is no answer.
 pub(crate) fn problem(status: StatusCode, text: &str) -> Answer {
     let body = BTreeMap::from([("error", text)]);
-    (status, serde_json::to_vec(&body).expect("text can be JSON"))
+    (status, serde_json::to_vec(&body).expect("a string map serializes to JSON"))
 }
 
 fn malformed() -> Answer {
-    problem(StatusCode::BAD_REQUEST, "the request is not understood")
+    problem(StatusCode::BAD_REQUEST, "malformed request")
 }
 
 fn over() -> Answer {
-    problem(StatusCode::UNAUTHORIZED, "this session has ended")
+    problem(StatusCode::UNAUTHORIZED, "the session has expired")
 }

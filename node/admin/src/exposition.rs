@@ -1,4 +1,4 @@
-//! Metrics in the text form of `OpenMetrics`.
+//! Encodes metrics in the `OpenMetrics` text format.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,19 +13,18 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use quoris_gateway::metrics::{Kind, Metric, Sample, Value};
 
-/// What it is sent as.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// What the nodes have said, by metric. Every sample says of which port it is.
+/// The samples of all nodes, grouped by metric name. Each sample has a `port` label.
 #[derive(Debug, Default)]
 struct Exposition(BTreeMap<&'static str, Family>);
 
-/// A metric and what was said of it.
+/// A metric and its samples.
 type Family = (&'static Metric, Vec<(Labels, Value)>);
 
 type Labels = Vec<(&'static str, String)>;
 
-/// What the nodes on these ports have said.
+/// Renders the samples of each node, labeled with the node's port.
 pub(crate) fn text(nodes: impl IntoIterator<Item = (u16, Vec<Sample>)>) -> String {
     let mut exposition = Exposition::default();
     for (port, samples) in nodes {
@@ -39,11 +38,11 @@ pub(crate) fn text(nodes: impl IntoIterator<Item = (u16, Vec<Sample>)>) -> Strin
     let (mut registry, mut text) = (Registry::default(), String::new());
     registry.register_collector(Box::new(exposition));
     let written = prometheus_client::encoding::text::encode(&mut text, &registry);
-    written.expect("a string takes everything");
+    written.expect("writing to a String cannot fail");
     text
 }
 
-/// The library writes labels as they are, and what scripts call their errors is up to them.
+/// Escapes a label value. The library does not, and scripts can produce arbitrary error codes.
 fn escape(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n")
 }

@@ -1,16 +1,17 @@
-//! Whether a request comes from a page of this server, as far as a browser tells.
+//! Protection against cross-site request forgery and DNS rebinding.
 //!
-//! Another site's page can have a browser send requests here. What it cannot do is to send JSON without
-//! asking first, which nobody here answers, or to hide where it comes from. It can make its own name lead
-//! here (DNS rebinding), so a request addressed to a DNS name is checked on every route that acts as a
-//! user: see [`Gateway::accepts_host`](quoris_gateway::Gateway::accepts_host).
+//! A page on another site can make a browser send requests here. It cannot send JSON without a CORS
+//! preflight, which this server never approves, and it cannot hide its origin. It can point its own
+//! DNS name at this server (DNS rebinding), so a request addressed to a DNS name is checked on
+//! every route that acts as a user: see
+//! [`Gateway::accepts_host`](quoris_gateway::Gateway::accepts_host).
 
 use std::net::IpAddr;
 
 use hyper::HeaderMap;
 use hyper::header::{AsHeaderName, CONTENT_TYPE, HOST, ORIGIN};
 
-/// The header of the page's session.
+/// The header that carries the dashboard's session token.
 pub(crate) const SESSION: &str = "quoris-session";
 
 /// Explains a refusal by the DNS rebinding check.
@@ -21,7 +22,7 @@ fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// Whether a page of another site may have sent it.
+/// Whether the request could have been sent by a page on another site.
 pub(crate) fn is_foreign(headers: &HeaderMap) -> bool {
     let is_json = text(headers, CONTENT_TYPE).is_some_and(|kind| {
         kind.split(';').next().is_some_and(|it| it.trim() == "application/json")
@@ -58,7 +59,7 @@ mod tests {
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
         let pair = |(name, value): &(&'static str, &str)| {
-            (hyper::header::HeaderName::from_static(name), value.parse().expect("it is a value"))
+            (hyper::header::HeaderName::from_static(name), value.parse().expect("valid header value"))
         };
         pairs.iter().map(pair).collect()
     }

@@ -1,9 +1,9 @@
-//! Replies as JSON.
+//! Converts RESP replies to JSON for the dashboard.
 //!
 //! | reply | JSON |
 //! |---|---|
 //! | status, error | `{"status": "OK"}`, `{"error": "ERR …"}` |
-//! | string | string; bytes that are no UTF-8 as `\xff` |
+//! | string | string; invalid UTF-8 bytes as `\xff` |
 //! | number | number; as a string where JavaScript would round it |
 //! | list, set | array |
 //! | map | `{"map": [[key, value], …]}`, in the order sent |
@@ -15,7 +15,7 @@ use serde::{Serialize, Serializer};
 /// Integers up to this size are exact in JavaScript.
 const EXACT: u64 = 1 << 53;
 
-/// A reply, to be written as JSON.
+/// Serializes a reply as described in the module documentation.
 pub(crate) struct Json<'a>(pub(crate) &'a Reply);
 
 impl Serialize for Json<'_> {
@@ -97,7 +97,7 @@ mod tests {
             ),
         ];
         for (reply, json) in table {
-            assert_eq!(serde_json::to_string(&Json(&reply)).expect("it is written"), json);
+            assert_eq!(serde_json::to_string(&Json(&reply)).expect("the reply serializes"), json);
         }
     }
 }

@@ -1,18 +1,19 @@
-//! What a process shows to those who run it, over HTTP on its `admin-port`:
+//! The HTTP endpoints that a process serves on its `admin-port`:
 //!
-//! | path | for | says |
+//! | path | used by | content |
 //! |---|---|---|
-//! | `/` | people | the dashboard, whose source is in `dashboard/` |
-//! | `/api/…` | the dashboard | what a node answers to a command: see [`door`] |
-//! | `/metrics` | Prometheus and its kin | the metrics of all nodes of the process, as text |
-//! | `/healthz` | who restarts what hangs | that the process answers |
-//! | `/readyz` | who sends clients | whether all its nodes serve, and what keeps those that do not |
+//! | `/` | operators | the dashboard; its source is in `dashboard/` |
+//! | `/api/…` | the dashboard | command execution and cluster status; see the `api` module |
+//! | `/metrics` | Prometheus | metrics of all nodes of the process, in text format |
+//! | `/healthz` | liveness probes | success while the process responds |
+//! | `/readyz` | readiness probes | whether every node can serve, with the reason if not |
 //!
-//! It has a thread of its own. A node is asked by a message to its thread, and does no more for it
-//! than for an `INFO`; what it says is put into words here. Health is for everybody, all else for who
-//! could say `INFO`.
+//! The server runs on its own thread and queries nodes by sending messages to their threads. A
+//! query costs a node about as much as `INFO`; formatting happens here. Health checks need no
+//! authentication, and metrics require a user who may run `INFO`.
 //!
-//! To those who would rather be told than ask, [`telemetry`] sends the same metrics, with logs and traces.
+//! The [`telemetry`] module pushes the same metrics, plus logs and traces, to an OpenTelemetry
+//! collector.
 
 mod board;
 mod connections;

@@ -1,4 +1,4 @@
-//! The HTTP server.
+//! The HTTP server of the admin port: listeners, routing and response headers.
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
@@ -31,34 +31,34 @@ use crate::{exposition, guard, page};
 /// Limit on a connection's lifetime: the longest dashboard command, and time to read its reply.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(90);
 const HEADER_BYTES_MAX: usize = 32 << 10;
-/// How long the head of a request may take.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the rest of one may take, and how long it may be.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// Limit on the body of a request without a session.
 const LOGIN_BYTES_MAX: usize = 32 << 10;
-/// How long to wait after the system had no room for a connection.
+/// Delay after a failed `accept`, for example when file descriptors are exhausted.
 const REST: Duration = Duration::from_millis(100);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 
 type Reply = Response<Full<Bytes>>;
 
-/// What requests are answered from.
+/// State shared by all request handlers.
 struct Desk {
     board: Board,
     door: Arc<Door>,
     connections: Arc<Connections>,
 }
 
-/// Serves from a thread of its own until the process ends, on addresses of which some may be missing.
-/// Returns those that it listens on. Inbound and outbound connections together use at most `descriptors`
-/// file descriptors.
+/// Starts the admin server on its own thread, where it runs until the process exits. Returns the
+/// bound addresses.
+///
+/// An address paired with `true` is optional and is skipped if it cannot be bound. Inbound and
+/// outbound connections together use at most `descriptors` file descriptors.
 ///
 /// # Errors
-/// If an address that must not be missing cannot be listened on.
-#[expect(clippy::disallowed_methods, reason = "nothing of this may hold up a node")]
+/// Fails if a required address cannot be bound, or the runtime or thread cannot be created.
+#[expect(clippy::disallowed_methods, reason = "a separate thread keeps this work off the node threads")]
 pub fn serve(
     addresses: &[(IpAddr, bool)],
     port: u16,
@@ -120,7 +120,7 @@ async fn talk(stream: TcpStream, peer: SocketAddr, connection: &Connection, desk
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = served.await {
-        tracing::debug!("{peer} at the admin port: {error}");
+        tracing::debug!(%peer, %error, "admin connection failed");
     }
 }
 
@@ -136,7 +136,7 @@ async fn answer(
             let (status, json) = act(request, peer, connection, &desk.door).await;
             reply(status, "application/json", json)
         }
-        _ if !is_get => reply(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "only GET is known here\n"),
+        _ if !is_get => reply(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "method not allowed\n"),
         _ if guard::is_cross_origin(request.headers()) => {
             reply(StatusCode::FORBIDDEN, PLAIN, "cross-origin requests are not allowed\n")
         }
@@ -149,12 +149,12 @@ async fn answer(
         "/readyz" => readiness(&desk.board, request.uri().query()).await,
         path => match page::find(path) {
             Some((kind, content)) => reply(StatusCode::OK, kind, content),
-            None => reply(StatusCode::NOT_FOUND, PLAIN, "there is nothing of this name\n"),
+            None => reply(StatusCode::NOT_FOUND, PLAIN, "not found\n"),
         },
     }
 }
 
-/// What the dashboard asks for.
+/// Handles a `POST` to `/api/…`.
 async fn act(
     request: Request<Incoming>,
     peer: SocketAddr,
@@ -162,7 +162,7 @@ async fn act(
     door: &Arc<Door>,
 ) -> Answer {
     if guard::is_foreign(request.headers()) {
-        return problem(StatusCode::FORBIDDEN, "only this server's own page may ask that");
+        return problem(StatusCode::FORBIDDEN, "cross-site requests are not allowed");
     }
     let (head, body) = request.into_parts();
     let session = head.headers.get(guard::SESSION).and_then(|value| value.to_str().ok());
@@ -178,7 +178,7 @@ async fn act(
     }
     let body = timeout(BODY_TIMEOUT, Limited::new(body, body_bytes_max).collect()).await;
     let Ok(Ok(body)) = body else {
-        return problem(StatusCode::BAD_REQUEST, "the request is too long or breaks off");
+        return problem(StatusCode::BAD_REQUEST, "the request body is too large or incomplete");
     };
     let body = body.to_bytes();
     match head.uri.path() {
@@ -187,7 +187,7 @@ async fn act(
         "/api/run" => door.run(session, &body, peer).await,
         "/api/survey" => door.survey(session, peer).await,
         "/api/directives" => door.directives(session),
-        _ => problem(StatusCode::NOT_FOUND, "there is nothing of this name"),
+        _ => problem(StatusCode::NOT_FOUND, "not found"),
     }
 }
 
@@ -200,7 +200,7 @@ async fn metrics(board: &Board, by: &Asker) -> Reply {
             Told::Answer(Err(Denied::Host)) => {
                 return reply(StatusCode::FORBIDDEN, PLAIN, format!("{}\n", guard::HOST_DENIED));
             }
-            // Its curves have a gap, and `redis_up` no value: that raises the alarm.
+            // Omit the node. The missing `redis_up` sample triggers an alert.
             Told::Absent | Told::Silent => {}
         }
     }
@@ -208,9 +208,9 @@ async fn metrics(board: &Board, by: &Asker) -> Reply {
 }
 
 fn stranger() -> Reply {
-    let text = "give a name and a password with which INFO may be said\n";
+    let text = "authentication required: use the credentials of a user who may run INFO\n";
     let mut reply = reply(StatusCode::UNAUTHORIZED, PLAIN, text);
-    let scheme = "Basic realm=\"quoris\"".parse().expect("visible characters");
+    let scheme = "valid header value".parse().expect("visible characters");
     reply.headers_mut().insert(WWW_AUTHENTICATE, scheme);
     reply
 }
@@ -221,8 +221,8 @@ async fn readiness(board: &Board, query: Option<&str>) -> Reply {
     for (port, told) in board.readiness(with_topology).await {
         let problem = match told {
             Told::Answer(readiness) => readiness.err(),
-            Told::Absent => Some("does not run".to_owned()),
-            Told::Silent => Some("does not answer".to_owned()),
+            Told::Absent => Some("is not running".to_owned()),
+            Told::Silent => Some("is not responding".to_owned()),
         };
         if problem.is_some() {
             status = StatusCode::SERVICE_UNAVAILABLE;
@@ -240,10 +240,10 @@ fn reply(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>)
         .header(CONTENT_SECURITY_POLICY, page::POLICY)
         .header(REFERRER_POLICY, "no-referrer")
         .header(X_CONTENT_TYPE_OPTIONS, "nosniff");
-    reply.body(Full::new(text.into())).expect("all of it is fit for a header")
+    reply.body(Full::new(text.into())).expect("all headers are valid")
 }
 
-/// Name and password of basic authentication.
+/// Parses the user name and password of HTTP basic authentication.
 fn credentials(request: &Request<Incoming>) -> Option<(String, String)> {
     let value = request.headers().get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, encoded) = value.split_once(' ')?;

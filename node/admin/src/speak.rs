@@ -1,4 +1,4 @@
-//! Speaks to a node as a client does.
+//! A minimal RESP client with which the dashboard API runs commands on nodes.
 
 use std::io;
 use std::time::Duration;
@@ -12,24 +12,23 @@ use tokio::io::{
 };
 use tokio::time::timeout;
 
-/// A command, word by word.
+/// A command name and its arguments.
 pub(crate) type Command = Vec<String>;
 
-/// Name and password of a user; none for who needs neither.
+/// User name and password; `None` to skip authentication.
 pub(crate) type Credentials = Option<(String, String)>;
 
-/// The replies to all commands of a conversation may be as long together.
+/// Limit on the total size of the replies to one pipeline.
 const REPLIES_BYTES_MAX: usize = 16 << 20;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// By this name a node lists its connections.
+/// The name under which these connections appear in `CLIENT LIST`.
 const NAME: &str = "dashboard";
 
-/// Why there are no replies.
 #[derive(Debug)]
 pub(crate) enum Silence {
-    /// The node's own words.
+    /// The handshake failed: the node's error reply, or a description of an identity mismatch.
     Refused(String),
     Broken(io::Error),
 }
@@ -98,7 +97,7 @@ async fn exchange(
     for command in commands {
         encode_command(&mut requests, command.iter().map(String::as_bytes));
     }
-    // A node stops reading when nobody takes its replies, so both go on at once.
+    // A node stops reading while its replies are unread, so write and read concurrently.
     let said = tokio::try_join!(writer.write_all(&requests), replies(&mut reader, commands.len()));
     Ok(said?.1)
 }
@@ -112,10 +111,10 @@ async fn replies(reader: &mut (impl AsyncRead + Unpin), count: usize) -> io::Res
     while replies.len() < count {
         if scanner.scan(&received).map_err(malformed)?.is_some() {
             let parsed = Reply::parse(&received).map_err(malformed)?;
-            let (reply, len) = parsed.expect("it was scanned");
+            let (reply, len) = parsed.expect("the scanner found a complete reply");
             received.drain(..len);
             scanner = ReplyScanner::default();
-            // Nobody has asked for messages.
+            // Push messages are not replies to any command.
             if !matches!(reply, Reply::Push(_)) {
                 replies.push(reply);
             }

@@ -1,42 +1,39 @@
-//! Taking a plan: whether this node can, and doing so for good.
+//! Validates and durably accepts a cluster plan.
 //!
-//! The node has to be empty, and nobody may write to it between the moment that
-//! somebody looks and its restart. That is for the caller to see to, who knows
-//! the clients; see `CLUSTER FORM`.
+//! The node must be empty, and no client may write to it between that check and its restart. The
+//! caller is responsible for both; see `CLUSTER FORM`.
 
 use quoris_topology::Plan;
 use quoris_world::journal::Event;
 
 use super::{Cluster, FormationError, formation};
 
-/// Whether a plan changes anything.
+/// Whether a valid plan still has to be accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlanState {
-    /// It can be taken.
     New,
-    /// It has been taken before.
     Taken,
 }
 
-/// A plan was not taken.
+/// The error returned when a plan could not be stored.
 #[derive(Debug, thiserror::Error)]
-#[error("the plan was not taken: {problem}")]
+#[error("failed to store the plan: {problem}")]
 pub struct NotTaken {
     problem: FormationError,
-    /// Nobody knows what the next start will find. So the node has to stop: what
-    /// it accepted from now on might be wiped.
+    /// The plan may or may not be on disk. The node must stop, because the next start might wipe
+    /// any write that it accepts from now on.
     pub is_in_doubt: bool,
 }
 
 impl Cluster {
-    /// Whether this node can take the plan, or has.
+    /// Checks whether this node can accept the plan or has already done so.
     ///
     /// # Errors
-    /// Why it never can.
+    /// Returns the reason for rejecting the plan, as the text of an error reply.
     pub fn check_plan(&self, plan: &Plan) -> Result<PlanState, String> {
         let me = self.formation.me();
         if plan.node(me).is_none() {
-            return Err(format!("this is node {me}, which the plan does not know"));
+            return Err(format!("this node ({me}) is not part of the plan"));
         }
         let secret = plan.secret.as_ref();
         let has_secret =
@@ -45,20 +42,21 @@ impl Cluster {
             return Err("the plan needs a secret of visible ASCII characters".to_owned());
         }
         if plan.guest.as_ref().is_some_and(|guest| guest.node != me) {
-            return Err(format!("this is node {me}, which the invitation is not for"));
+            return Err(format!("the invitation is not for this node ({me})"));
         }
         if self.is_removed() {
             return Err(format!(
-                "this node was removed from cluster {}: CLUSTER RESET empties it",
+                "this node was removed from cluster {}; run CLUSTER RESET to empty it",
                 self.cluster_id()
             ));
         }
-        // Whoever joins a cluster gets the users of that. A new one would begin without any, and open.
+        // A joining node receives the cluster's users. A new cluster would start without any, and
+        // unprotected.
         let is_new = self.formation.is_alone() && self.accepted.borrow().is_none();
         if is_new && plan.guest.is_none() && self.topology().user_version() > 0 {
-            return Err("users or passwords have been changed on this node, which the new cluster \
-                        would not have: put them into its configuration, and start it with an empty \
-                        directory"
+            return Err("users or passwords have been changed on this node and would be lost in the new \
+             cluster; add them to its configuration file and restart it with an empty data \
+             directory"
                 .to_owned());
         }
         let accepted = self.accepted.borrow();
@@ -67,33 +65,33 @@ impl Cluster {
             None if self.formation.is_alone() && self.is_alone() => return Ok(PlanState::New),
             None => self.formation.plan(),
         };
-        // Two invitations to one cluster differ in what has happened there meanwhile.
+        // Two invitations to the same cluster differ if the topology changed in between.
         let are_invitations = current.guest.is_some() && plan.guest.is_some();
         if current == plan || are_invitations && current.cluster_id == plan.cluster_id {
             return Ok(PlanState::Taken);
         }
         let cluster = current.cluster_id;
         Err(format!(
-            "this node belongs to cluster {cluster} already, and only a node that belongs to \
-             none can be given a plan"
+            "this node already belongs to cluster {cluster}; only a node without a cluster \
+             can accept a plan"
         ))
     }
 
-    /// Takes the plan durably. It takes effect with the next start.
+    /// Stores the plan durably. It takes effect at the next start.
     ///
     /// # Errors
-    /// See [`NotTaken`].
+    /// Returns an error if the plan file cannot be written; see [`AcceptPlanError::is_in_doubt`].
     pub fn accept_plan(&self, plan: Plan) -> Result<(), NotTaken> {
         let (disk, dir) = (&*self.disk, &*self.dir);
         if let Err(problem) = formation::accept(disk, dir, &plan) {
             let withdrawn = formation::withdraw(disk, dir);
             if let Err(worse) = &withdrawn {
-                tracing::error!("take a plan: {problem}; take it back: {worse}");
+                tracing::error!(error = %problem, rollback_error = %worse, "failed to store the plan and to roll it back");
             }
             return Err(NotTaken { problem, is_in_doubt: withdrawn.is_err() });
         }
-        let does = if plan.guest.is_some() { "joins" } else { "forms" };
-        tracing::info!("this node {does} cluster {} with others", plan.cluster_id);
+        let does = if plan.guest.is_some() { "join" } else { "form" };
+        tracing::info!(cluster = %plan.cluster_id, action = does, "accepted a cluster plan");
         let (nodes, shards) = (plan.nodes.len(), plan.shards.len());
         self.journal.note(Event::ClusterFormed { nodes, shards });
         *self.accepted.borrow_mut() = Some(plan);

@@ -47,7 +47,7 @@ impl Entry {
 
 impl Addresses {
     fn book(&self) -> MutexGuard<'_, BTreeMap<RaftId, Entry>> {
-        self.0.lock().expect("no panic while held")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 
     /// Takes the addresses from `topology`, and drops nodes that were never part of it.

@@ -1,4 +1,4 @@
-//! What this node does for its peers beside replication.
+//! Handles the cluster bus requests that are not Raft replication.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -10,7 +10,7 @@ use quoris_consensus::{Admin, Announcement, GroupHandle, GroupId, ProposeError, 
 
 use super::Cluster;
 
-/// The service, as the bus calls it.
+/// The [`Admin`] service of the cluster bus.
 pub struct ClusterAdmin(pub Rc<Cluster>);
 
 impl Admin for ClusterAdmin {
@@ -30,7 +30,7 @@ impl Admin for ClusterAdmin {
         let cluster = Rc::clone(&self.0);
         async move {
             if group != GroupId::topology() {
-                return Err(ProposeError::Refused("only the topology takes proposals".into()));
+                return Err(ProposeError::Refused("only the topology group accepts forwarded proposals".into()));
             }
             cluster.propose_here(payload).await
         }
@@ -65,19 +65,19 @@ impl Admin for ClusterAdmin {
 }
 
 impl Cluster {
-    /// Begins to hand leadership over, if nothing speaks against it.
+    /// Validates a leadership transfer and starts it in the background.
     fn start_handing_over(self: Rc<Self>, shard: &GroupHandle, to: RaftId) -> Result<(), String> {
         if !shard.is_leader() {
-            return Err("this node does not lead the shard".to_owned());
+            return Err("this node is not the shard's leader".to_owned());
         }
         if to == self.raft_id() || !shard.watch().borrow().voters.contains(&to) {
             return Err(format!("{to:016x} is not another voter of the shard"));
         }
         let shard = shard.clone();
-        // Requests of other nodes are not always answered where this node's own tasks run.
+        // Bus requests may be handled outside the node's local task set.
         tokio::spawn(async move {
             if let Err(error) = shard.transfer_leader(to).await {
-                tracing::warn!("hand leadership over to {to:016x}: {error}");
+                tracing::warn!(to = format_args!("{to:016x}"), %error, "failed to transfer leadership");
             }
         });
         Ok(())

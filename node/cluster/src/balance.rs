@@ -1,12 +1,12 @@
-//! Leaders that go back where they are wanted, once all is quiet.
+//! Rebalances shard leaders across machines while the cluster is stable.
 //!
-//! After a failure the other machines lead what the one that failed did lead, and nobody changes that of
-//! his own accord when it is back. So each leader looks now and then whether the cluster would be better
-//! off with another one. All know the same, and so come to the same: whom [`better_leader`] names hands
-//! over, and nobody else does anything.
+//! When a machine fails, other machines take over its shards and keep them after it returns. Each
+//! leader therefore checks periodically whether a transfer would improve the balance. All nodes
+//! have the same inputs and compute the same result, so only the leader that
+//! [`next_leader_transfer`] selects acts.
 //!
-//! There is no hurry. As long as anything changes, a leader or who answers, nothing is moved for a good
-//! while; and each move is a change itself.
+//! Any change of a leader or of a node's reachability restarts a quiet period, during which no
+//! transfer happens. A transfer is such a change too.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -18,21 +18,20 @@ use tokio::time::{Instant, sleep};
 
 use super::Cluster;
 
-/// Between two looks.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// For how long all has to be quiet, in the times after which a node has failed.
+/// The length of the quiet period, in multiples of the failure timeout.
 const CALM: u32 = 10;
 
-/// What leaders are chosen by, and what says that all is quiet.
+/// The inputs to leader balancing. Any change restarts the quiet period.
 #[derive(PartialEq)]
 struct Situation {
     leaders: LeaderHints,
-    /// Those who answer and may lead.
+    /// Nodes that are reachable and not drained.
     fit: BTreeSet<NodeId>,
 }
 
-/// Gives up the shard's leadership where others need it less, for as long as the node runs.
+/// Background task that transfers this shard's leadership when that improves the balance.
 pub(super) async fn keep_balance(cluster: Rc<Cluster>, group: GroupHandle) {
     let mut last = (cluster.situation(), Instant::now());
     loop {
@@ -49,12 +48,12 @@ pub(super) async fn keep_balance(cluster: Rc<Cluster>, group: GroupHandle) {
         let Some(heir) = cluster.better_leader(&last.0) else { continue };
         let skew = group.clock_skew(cluster.clock.unix_ms());
         if skew.is_some_and(|skew| skew.is_outlier(heir.raft_id())) {
-            // It would hand leadership back at once.
+            // A leader with a skewed clock would transfer leadership back immediately.
             continue;
         }
-        tracing::info!("node {heir} is to lead this shard: its machine has fewer leaders");
+        tracing::info!(to = %heir, "transferring leadership to a machine with fewer leaders");
         if let Err(error) = group.transfer_leader(heir.raft_id()).await {
-            tracing::info!("hand leadership over to node {heir}: {error}");
+            tracing::info!(to = %heir, %error, "failed to transfer leadership");
         }
         last.1 = Instant::now();
     }
@@ -73,7 +72,7 @@ impl Cluster {
         Situation { leaders: self.hints.borrow().clone(), fit }
     }
 
-    /// Who is to lead this node's shard, if that is the next change to make.
+    /// Returns the new leader if the next transfer in the cluster concerns this node's shard.
     fn better_leader(&self, situation: &Situation) -> Option<NodeId> {
         let leader_of = |shard: &_| situation.leaders.leader_of(shard);
         let may_lead = |node| situation.fit.contains(&node);

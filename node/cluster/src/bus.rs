@@ -1,4 +1,4 @@
-//! The bus of a running node: one endpoint for every address that it binds.
+//! The cluster bus listeners, one per bind address.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -8,17 +8,17 @@ use quoris_consensus::{Bus, Transport};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The open endpoints.
 pub struct OpenBus {
     close: watch::Sender<bool>,
     endpoints: JoinSet<()>,
 }
 
 impl OpenBus {
-    /// Listens at every address; one that may be missing is left out if it is.
+    /// Listens on `port` at every address. An address whose flag is true is optional and is skipped
+    /// if it cannot be bound.
     ///
     /// # Errors
-    /// The address that cannot be opened, and why.
+    /// Returns the first required address that cannot be bound, with the I/O error.
     pub async fn open<T: Transport>(
         transport: &T,
         addresses: &[(IpAddr, bool)],
@@ -38,18 +38,18 @@ impl OpenBus {
             let mut closed = closed.clone();
             endpoints.spawn_local(async move {
                 let closed = async move {
-                    // A node that is gone without a word has closed, too.
+                    // A dropped sender also means shutdown.
                     let _ = closed.wait_for(|closed| *closed).await;
                 };
                 if let Err(error) = bus.serve::<T>(listener, closed).await {
-                    tracing::error!("the bus at {address} has stopped: {error}");
+                    tracing::error!(%address, %error, "cluster bus listener stopped");
                 }
             });
         }
         Ok(Self { close, endpoints })
     }
 
-    /// Stops listening, and waits up to `limit` for calls under way.
+    /// Stops listening and waits up to `limit` for in-flight requests.
     pub async fn close(mut self, limit: Duration) {
         self.close.send_replace(true);
         let ended = async { while self.endpoints.join_next().await.is_some() {} };

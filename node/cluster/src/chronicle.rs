@@ -1,5 +1,5 @@
-//! What this node notes of its cluster in the [journal](quoris_world::journal): who leads its shard, who
-//! has ceased to answer, and what has changed in the topology.
+//! Writes cluster events to the event log: elections, peer failures and recoveries, and topology
+//! changes.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,19 +13,17 @@ use tokio::time::Instant;
 
 use super::Cluster;
 
-/// A node is lost when it was found failed so many times in a row, a second apart: one ping may
-/// fail because this node was busy.
+/// The number of consecutive ping rounds in which a peer must be failed before that is logged. A
+/// single ping can fail because this node was busy.
 const ROUNDS: u32 = 2;
 
-/// A node that does not answer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Silent {
     rounds: u32,
-    /// When it last did, in milliseconds since the Unix epoch.
+    /// When the peer last responded, in Unix milliseconds.
     heard_ms: u64,
 }
 
-/// Those that do not answer.
 pub(super) type Missing = BTreeMap<NodeId, Silent>;
 
 /// Records a group's losses and recoveries for as long as the node runs.
@@ -56,7 +54,7 @@ pub(super) async fn note_integrity(cluster: Rc<Cluster>, group: GroupHandle) {
 }
 
 impl Cluster {
-    /// This node has been elected, and answers for its shard.
+    /// Logs that this node has been elected and is ready to serve its shard.
     pub(super) fn note_election(&self, group: &GroupHandle, term: u64) {
         let me = self.formation.me();
         let address = self.address();
@@ -72,7 +70,7 @@ impl Cluster {
         });
     }
 
-    /// Looks who has ceased to answer, and who does again.
+    /// Logs the peers that have failed or recovered. Called once per ping round.
     pub(super) fn note_silence(&self) {
         let topology = self.topology();
         let now_ms = self.clock.unix_ms();
@@ -92,7 +90,7 @@ impl Cluster {
                 && let Some(silent) = missing.remove(&node.id)
                 && silent.rounds >= ROUNDS
             {
-                // Nobody knows for how long, if it has not answered since this node was started.
+                // The downtime is unknown if the peer has not responded since this node started.
                 let silent_ms =
                     (silent.heard_ms > 0).then(|| now_ms.saturating_sub(silent.heard_ms));
                 self.journal.note(Event::NodeFound { node: Party::of(node), silent_ms });
@@ -100,7 +98,6 @@ impl Cluster {
         }
     }
 
-    /// The nodes have agreed on something new.
     pub(super) fn note_changes(&self, before: &Topology, now: &Topology) {
         if self.journal.is_kept() {
             changes(before, now).into_iter().for_each(|event| self.journal.note(event));
@@ -128,7 +125,7 @@ fn changes(before: &Topology, now: &Topology) -> Vec<Event> {
     events
 }
 
-/// What an operator may want to know of a job beside that its slots have moved.
+/// Returns an event if the job was started, cancelled or retried.
 fn news_of(before: &Topology, job: &Migration) -> Option<Event> {
     let slots = || job.slots.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
     let &Migration { id, from, to, attempt, .. } = job;
@@ -142,11 +139,11 @@ fn news_of(before: &Topology, job: &Migration) -> Option<Event> {
     is_repeated.then(|| Event::MigrationRepeated { job: id, attempt, reason: job.reason.clone() })
 }
 
-/// Slots that have another owner than before, in ascending order, by their owner.
+/// Groups the slots whose owner has changed by their new owner, in ascending order.
 fn moved_slots(before: &Topology, now: &Topology) -> BTreeMap<Option<ShardId>, Vec<u16>> {
     let mut moved = BTreeMap::<_, Vec<u16>>::new();
     for number in 0..SLOT_COUNT {
-        let slot = Slot::new(number).expect("it is below their number");
+        let slot = Slot::new(number).expect("the number is below SLOT_COUNT");
         let owner = |topology: &Topology| topology.shard_of(slot).map(|shard| shard.id);
         if owner(before) != owner(now) {
             moved.entry(owner(now)).or_default().push(number);
@@ -155,7 +152,7 @@ fn moved_slots(before: &Topology, now: &Topology) -> BTreeMap<Option<ShardId>, V
     moved
 }
 
-/// `0-99 200`
+/// Formats sorted slots as ranges, such as `0-99 200`.
 fn ranges(slots: &[u16]) -> String {
     let runs = slots.chunk_by(|one, next| one + 1 == *next);
     let texts = runs.map(|run| match run {
@@ -187,7 +184,7 @@ mod tests {
         let range = |start, end| SlotRange::new(start, end).unwrap();
         let table = [
             (Change::SetLeader { shard, node, term: quoris_topology::Term(7) }, vec![]),
-            (Change::SetAddress { node, address: moved }, vec!["is reached at"]),
+            (Change::SetAddress { node, address: moved }, vec!["changed its address to"]),
             (
                 Change::ReleaseSlots { shard, slots: vec![range(3, 4), range(9, 9)] },
                 vec!["slots 3-4 9 have no owner now"],

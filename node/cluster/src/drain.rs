@@ -1,11 +1,12 @@
-//! A node that gives up all leadership and takes none, so that its machine can be worked on.
+//! Draining: a node gives up leadership and avoids elections, so that its machine can be taken down
+//! for maintenance.
 //!
-//! It is told so, and forgets it when it stops. The others hear of it with its pings, and hand nothing to
-//! it. It still votes, and holds the data as ever.
+//! The drain flag is not persisted. Pings carry it to the other nodes, which then do not transfer
+//! leadership to this node. A drained node still votes and replicates.
 //!
-//! It is a wish and no rule. Where nobody else can be elected, because the others lack the newest entries,
-//! a shard with the wrong leader is better than one without: so a node that is drained stands for election
-//! after all when there has been no leader for a while, and gives that up as soon as somebody keeps up.
+//! Draining is best-effort. If no other member can be elected because their logs are incomplete, a
+//! drained leader is better than none. A drained node therefore campaigns after a period without a
+//! leader, and transfers leadership as soon as another member has caught up.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -19,25 +20,23 @@ use tokio::time::{Instant, sleep};
 
 use super::{Cluster, pings};
 
-/// Between two looks whether it leads something after all.
+/// How often a drained node checks whether it has become leader.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Who is drained.
 #[derive(Debug, Default)]
 pub(super) struct Drained {
-    /// This node is.
+    /// Whether this node is drained.
     is_on: watch::Sender<bool>,
-    /// Those that have said so.
+    /// Peers that have reported being drained.
     others: RefCell<BTreeSet<NodeId>>,
 }
 
 impl Cluster {
-    /// Whether this node is to lead nothing.
     pub fn is_drained(&self) -> bool {
         *self.drained.is_on.borrow()
     }
 
-    /// Has this node give up all leadership, or be like the others again.
+    /// Sets or clears the drain flag, and notifies all peers if it changed.
     pub fn set_drained(self: &Rc<Self>, is_on: bool) {
         if self.drained.is_on.send_replace(is_on) == is_on {
             return;
@@ -47,7 +46,7 @@ impl Cluster {
         }
     }
 
-    /// A node says whether it is drained.
+    /// Records the drain flag from a peer's ping.
     pub(super) fn hear_drained(&self, node: NodeId, is_on: bool) {
         let mut others = self.drained.others.borrow_mut();
         if is_on {
@@ -57,14 +56,15 @@ impl Cluster {
         }
     }
 
-    /// Whether leadership may go to a node, as far as it has said.
+    /// Whether a peer is eligible for a leadership transfer, that is, has not reported being
+    /// drained.
     pub fn may_lead(&self, node: RaftId) -> bool {
         let others = self.drained.others.borrow();
         !others.iter().any(|drained| drained.raft_id() == node)
     }
 
-    /// Gives up the leadership of both groups, if this node has it; to a node that is drained only if
-    /// there is no other.
+    /// Transfers leadership of both groups, where this node holds it. A drained peer is chosen only
+    /// as a last resort.
     pub async fn hand_over_all(&self) {
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
             if !group.is_leader() || !group.has_other_voters() {
@@ -75,13 +75,13 @@ impl Cluster {
                 handed_over = group.hand_over(|_| true).await;
             }
             if let Err(error) = handed_over {
-                tracing::warn!("hand over the leadership of group {}: {error}", group.group());
+                tracing::warn!(group = %group.group(), %error, "failed to transfer leadership");
             }
         }
     }
 }
 
-/// Keeps the node out of office while it is drained, for as long as it runs.
+/// Background task that keeps a drained node from leading `group`.
 pub(super) async fn keep_drained(cluster: Rc<Cluster>, group: GroupHandle) {
     let mut orders = cluster.drained.is_on.subscribe();
     let (mut led_at, mut is_back) = (Instant::now(), false);
@@ -98,7 +98,7 @@ pub(super) async fn keep_drained(cluster: Rc<Cluster>, group: GroupHandle) {
             is_back = stands_back;
         }
         if !is_drained {
-            // The sender is a part of the cluster.
+            // The sender lives in `cluster`, so the channel cannot close.
             let _ = orders.changed().await;
             led_at = Instant::now();
             continue;
@@ -108,7 +108,7 @@ pub(super) async fn keep_drained(cluster: Rc<Cluster>, group: GroupHandle) {
             && let Err(error) = group.hand_over(|node| cluster.may_lead(node)).await
             && !std::mem::replace(&mut has_reported, true)
         {
-            tracing::info!("drained, but leading group {}: {error}", group.group());
+            tracing::info!(group = %group.group(), %error, "drained node could not transfer leadership");
         }
         has_reported &= group.is_leader();
         sleep(LOOK).await;

@@ -1,4 +1,4 @@
-//! The few facts about the cluster that commands outside `CLUSTER` tell.
+//! Role, replication and peer status for `HELLO`, `ROLE`, `INFO` and `CLUSTER`.
 
 use quoris_consensus::GroupStatus;
 use quoris_topology::format::{Health, Link, MessageCount};
@@ -6,31 +6,26 @@ use quoris_topology::{LeaderHints, NodeId, View};
 
 use super::Cluster;
 
-/// Whom a follower follows, as `ROLE` and `INFO replication` show it.
+/// A follower's leader, as `ROLE` and `INFO replication` report it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Primary {
-    /// Where it is.
     pub host: String,
-    /// The port that its clients use.
+    /// The client port.
     pub port: u16,
-    /// Whether it answers.
     pub is_connected: bool,
-    /// How far this node has applied its log.
+    /// The local node's replication offset.
     pub offset: u64,
 }
 
 /// A follower of this node, as `ROLE` and `INFO replication` show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
-    /// Who it is.
     pub id: NodeId,
-    /// Where it is.
     pub host: String,
-    /// The port that its clients use.
+    /// The client port.
     pub port: u16,
-    /// Whether it answers.
     pub is_connected: bool,
-    /// How much of the log it is known to hold.
+    /// The replica's last known replication offset.
     pub offset: u64,
 }
 
@@ -40,7 +35,7 @@ impl Cluster {
         if self.options().is_enabled { "cluster" } else { "standalone" }
     }
 
-    /// Whether this node leads its shard.
+    /// Whether this node is the leader of its shard.
     pub fn leads(&self) -> bool {
         self.shard_group().is_some_and(|group| group.is_leader())
     }
@@ -55,7 +50,7 @@ impl Cluster {
         format!("cluster_enabled:{}\r\n", u8::from(self.options().is_enabled))
     }
 
-    /// Whom this node follows; `None` if it leads, or knows no leader.
+    /// Returns the shard's leader, or `None` if that is this node or is unknown.
     pub fn primary(&self) -> Option<Primary> {
         let leader = self.leader().filter(|leader| *leader != self.formation.me())?;
         let health = self.health_of(leader);
@@ -69,8 +64,8 @@ impl Cluster {
         })
     }
 
-    /// The other members of this node's shard, in the order of joining. Their
-    /// offsets are exact on the leader, and otherwise what they last said.
+    /// Returns the other members of this node's shard, in join order. Offsets are exact on the
+    /// leader; elsewhere they come from the last ping.
     pub fn replicas(&self) -> Vec<Replica> {
         let topology = self.topology();
         let status = self.shard_group().map(|group| group.status());
@@ -90,7 +85,7 @@ impl Cluster {
         replicas.collect()
     }
 
-    /// Who leads this node's shard, as far as it knows.
+    /// Returns the leader of this node's shard, if known.
     pub fn leader(&self) -> Option<NodeId> {
         if self.leads() {
             return Some(self.formation.me());
@@ -100,7 +95,7 @@ impl Cluster {
         self.hints.borrow().leader_of(shard)
     }
 
-    /// What this node thinks of a node.
+    /// Returns the local failure detector's view of a node.
     pub fn health_of(&self, node: NodeId) -> Health {
         let now = self.now();
         if node == self.formation.me() {
@@ -109,12 +104,12 @@ impl Cluster {
         self.health.borrow().health(node, now.at, self.timing().failure_timeout())
     }
 
-    /// The connections of the bus, as far as they are used for pings.
+    /// Returns the bus connections that carry pings, for `CLUSTER LINKS`.
     pub fn links(&self) -> Vec<Link> {
         self.health.borrow().links()
     }
 
-    /// How many messages went over the bus, as far as they are counted.
+    /// Returns the ping and pong counters, for `CLUSTER INFO`.
     pub fn messages(&self) -> [MessageCount; 2] {
         self.health.borrow().messages()
     }
@@ -122,20 +117,20 @@ impl Cluster {
     /// Asks the leader of this node's shard to make this node the leader.
     ///
     /// # Errors
-    /// If it cannot be reached, or refuses.
+    /// Returns an error if the leader is unreachable or rejects the request.
     pub async fn ask_to_hand_over(&self, leader: NodeId) -> std::io::Result<()> {
         let (cluster_id, group) = (self.cluster_id(), self.formation.shard_group());
         self.peers().hand_over(leader.raft_id(), &cluster_id, &group, self.raft_id()).await
     }
 
-    /// Stands for election in this node's shard, which has to have lost its leader.
+    /// Starts an election in this node's shard. The shard must have lost its leader.
     pub async fn campaign(&self) {
         if let Some(group) = self.shard_group() {
             group.campaign().await;
         }
     }
 
-    /// The topology as this node shows it to clients, those who come by TLS or others.
+    /// Calls `show` with the topology as presented to TLS or plaintext clients.
     pub fn with_view<R>(&self, tls: bool, show: impl FnOnce(&View<'_>) -> R) -> R {
         let topology = &if self.awaits_join() {
             self.topology_without_slots().into()

@@ -2,12 +2,12 @@
 
 use quoris_topology::{Address, ClusterId, NodeId, Plan, PlanOptions, Secret, ShardId};
 
-/// The id of node `number`.
+/// Returns the ID of node `number`.
 pub fn node(number: u8) -> NodeId {
     NodeId::new([number; 20])
 }
 
-/// Where node `number` is.
+/// Returns the address of node `number`.
 pub fn address(number: u8) -> Address {
     let port = 7000 + u16::from(number);
     Address { host: "127.0.0.1".into(), port, bus_port: port + 10_000, ..Address::default() }

@@ -1,5 +1,5 @@
-//! Whether servers of another kind follow a node of this shard. The leader has to know, because what they
-//! are told is agreed upon.
+//! Tracks whether any member of this shard has Redis replicas (PSYNC). The leader needs to know,
+//! because the replication stream is controlled through the shard's log.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -8,17 +8,17 @@ use tokio::time::Instant;
 
 use super::{Cluster, pings};
 
-/// What is known of it.
 #[derive(Debug, Default)]
 pub(super) struct Followed {
-    /// This node is followed.
+    /// Whether this node has Redis replicas.
     pub(super) is_here: Cell<bool>,
-    /// When a node last said that it is.
+    /// When a member of this shard last reported having Redis replicas.
     last: Cell<Option<Instant>>,
 }
 
 impl Cluster {
-    /// Says whether this node is followed. If that is new, the others hear of it at once.
+    /// Records whether this node has Redis replicas. Pings all peers immediately when it gains its
+    /// first one.
     pub fn set_followed(self: &Rc<Self>, is_on: bool) {
         if is_on {
             self.hear_followed();
@@ -30,12 +30,12 @@ impl Cluster {
         }
     }
 
-    /// A node of this shard is followed.
+    /// Records that a member of this shard has Redis replicas now.
     pub(super) fn hear_followed(&self) {
         self.followed.last.set(Some(Instant::now()));
     }
 
-    /// When a node of this shard last was followed, as far as this one has heard.
+    /// Returns when a member of this shard was last known to have Redis replicas.
     pub fn last_followed(&self) -> Option<Instant> {
         self.followed.last.get()
     }

@@ -1,10 +1,9 @@
-//! Founding the groups of a plan.
+//! Bootstraps the Raft groups of a plan.
 //!
-//! Who founds what is written in the plan, so that exactly one node does: the
-//! first node founds the topology group with the planned voters, the first
-//! member of each shard founds the shard with all of its members. A group
-//! refuses to be founded twice, so every start tries again, and a crash in
-//! between does no harm.
+//! The plan assigns each group to exactly one node: the first node bootstraps the topology group
+//! with the planned voters, and the first member of each shard bootstraps that shard with all its
+//! members. A group rejects a second bootstrap, so the node tries at every start, which makes the
+//! step crash-safe.
 
 use quoris_consensus::{GroupError, GroupHandle};
 use quoris_topology::NodeId;
@@ -12,10 +11,10 @@ use quoris_topology::NodeId;
 use super::Cluster;
 
 impl Cluster {
-    /// Founds what it is up to this node to found.
+    /// Bootstraps the groups that the plan assigns to this node.
     ///
     /// # Errors
-    /// If a group's storage fails.
+    /// Returns an error if a group's storage fails.
     pub(super) async fn found(&self, shard: &GroupHandle) -> Result<(), GroupError> {
         let formation = self.formation();
         if formation.founds_shard() {
@@ -36,7 +35,7 @@ async fn found_group(group: &GroupHandle, voters: &[NodeId]) -> Result<(), Group
     }
     let voters = voters.iter().map(NodeId::raft_id).collect();
     match group.initialize(voters).await {
-        // It has a past after all.
+        // A rejection means that the group is already initialized.
         Err(GroupError::Refused(_)) | Ok(()) => Ok(()),
         Err(error) => Err(error),
     }

@@ -1,4 +1,4 @@
-//! What this node thinks of the others' lives: whether they answer its pings.
+//! A ping-based failure detector for the other nodes of the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,33 +9,32 @@ use tokio::time::Instant;
 
 use crate::probe::QuorumLoss;
 
-/// A moment on both clocks: one to measure with, one to show.
+/// One point in time on both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
-    /// Never steps.
+    /// Monotonic time, for measuring durations.
     pub at: Instant,
-    /// Milliseconds since the Unix epoch.
+    /// Unix time in milliseconds, for display.
     pub unix_ms: u64,
 }
 
-/// What is known about one peer.
 #[derive(Clone, Copy, Debug)]
 struct Peer {
-    /// When it last answered or asked; at first, when it was first thought of.
+    /// When the last ping or pong arrived from the peer; initially, when this entry was created.
     seen_at: Instant,
     pong_received_ms: u64,
-    /// The ping that waits for its answer, if one does.
+    /// When the outstanding ping was sent, in Unix milliseconds; 0 if there is none.
     ping_sent_ms: u64,
     /// The last ping failed.
     is_silent: bool,
     offset: u64,
-    /// Since when its pings have arrived, and ours have been answered.
+    /// Since when the inbound and outbound links have been up, in Unix milliseconds.
     from_since_ms: Option<u64>,
     to_since_ms: Option<u64>,
     quorum_loss: QuorumLoss,
 }
 
-/// The peers, and how often they were talked to.
+/// Liveness of each peer, and ping and pong counters.
 #[derive(Debug, Default)]
 pub struct Peers {
     by_id: BTreeMap<NodeId, Peer>,
@@ -47,8 +46,8 @@ const SENT: usize = 0;
 const RECEIVED: usize = 1;
 
 impl Peers {
-    /// A ping goes out. `false` if the last one still waits for its answer, and
-    /// none is to be sent.
+    /// Records an outgoing ping. Returns `false` if one is already outstanding, in which case the
+    /// caller must not send another.
     pub fn ping(&mut self, node: NodeId, now: Moment) -> bool {
         let peer = self.peer(node, now);
         if peer.ping_sent_ms != 0 {
@@ -59,7 +58,7 @@ impl Peers {
         true
     }
 
-    /// It was answered by a node that has applied `offset`.
+    /// Records a pong from a peer whose replication offset is `offset`.
     pub fn pong(&mut self, node: NodeId, offset: u64, now: Moment) {
         let peer = self.peer(node, now);
         peer.answered(offset, now);
@@ -68,7 +67,6 @@ impl Peers {
         self.pongs[RECEIVED] += 1;
     }
 
-    /// It was not answered.
     pub fn silence(&mut self, node: NodeId, now: Moment) {
         let peer = self.peer(node, now);
         peer.is_silent = true;
@@ -76,7 +74,7 @@ impl Peers {
         (peer.from_since_ms, peer.to_since_ms) = (None, None);
     }
 
-    /// The node itself has sent a ping, which is as good as an answer.
+    /// Records an incoming ping, which proves liveness just like a pong.
     pub fn asked(&mut self, node: NodeId, offset: u64, now: Moment) {
         let peer = self.peer(node, now);
         peer.answered(offset, now);
@@ -85,8 +83,8 @@ impl Peers {
         self.pongs[SENT] += 1;
     }
 
-    /// What is to be thought of a node. It is suspected when a ping has failed,
-    /// and has failed when that has lasted for `node_timeout`.
+    /// Returns a peer's health. A peer is suspected as soon as a ping fails, and failed once it has
+    /// not been seen for `node_timeout`.
     pub fn health(&self, node: NodeId, now: Instant, node_timeout: Duration) -> Health {
         let Some(peer) = self.by_id.get(&node) else { return Health::default() };
         let liveness = if !peer.is_silent {
@@ -120,7 +118,7 @@ impl Peers {
         self.by_id.get(&node).map(|peer| &peer.quorum_loss)
     }
 
-    /// Whether a node has ever answered or asked.
+    /// Whether a ping or pong has ever arrived from the node.
     pub fn was_heard(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_some_and(|peer| peer.pong_received_ms > 0)
     }
@@ -130,13 +128,13 @@ impl Peers {
         self.by_id.get(&node).is_some_and(|peer| peer.is_silent)
     }
 
-    /// For how long a node has not answered; nothing while it does.
+    /// Returns the time since an unresponsive node was last seen, or zero for a responsive one.
     pub fn silent_for(&self, node: NodeId, now: Instant) -> Duration {
         let silent = self.by_id.get(&node).filter(|peer| peer.is_silent);
         silent.map_or(Duration::ZERO, |peer| now.saturating_duration_since(peer.seen_at))
     }
 
-    /// The connections that pings went over.
+    /// Returns the links that carry pings, for `CLUSTER LINKS`.
     pub fn links(&self) -> Vec<Link> {
         let links = self.by_id.iter().flat_map(|(node, peer)| {
             let ways = [(Direction::To, peer.to_since_ms), (Direction::From, peer.from_since_ms)];
@@ -150,13 +148,13 @@ impl Peers {
         links.collect()
     }
 
-    /// How many messages went over the bus, as far as they are counted.
+    /// Returns the ping and pong counters.
     pub fn messages(&self) -> [MessageCount; 2] {
         let count = |kind, [sent, received]: [u64; 2]| MessageCount { kind, sent, received };
         [count("ping", self.pings), count("pong", self.pongs)]
     }
 
-    /// Forgets nodes that have left.
+    /// Drops the state of nodes that are no longer in the cluster.
     pub fn retain(&mut self, is_known: impl Fn(NodeId) -> bool) {
         self.by_id.retain(|node, _| is_known(*node));
     }
@@ -202,7 +200,7 @@ mod tests {
         let node = fixture::node(2);
         let mut peers = Peers::default();
         let liveness = |peers: &Peers, s| peers.health(node, at(s).at, TIMEOUT).liveness;
-        assert_eq!(liveness(&peers, 0), Liveness::Alive, "nothing speaks against it yet");
+        assert_eq!(liveness(&peers, 0), Liveness::Alive, "an unknown peer counts as alive");
         assert!(peers.ping(node, at(0)));
         assert!(!peers.ping(node, at(1)), "one at a time");
         peers.pong(node, 7, at(1));

@@ -1,4 +1,4 @@
-//! Who a node is and which cluster it belongs to, as it remembers them.
+//! A node's IDs and hash seed.
 
 use quoris_consensus::{GroupId, RaftId};
 use quoris_storage::{Meta, MetaError};
@@ -8,24 +8,22 @@ use super::Formation;
 
 const HASH_SEED: &[u8] = b"node/hash-seed";
 
-/// The names of a node and of what it belongs to: 40 hexadecimal digits each.
+/// The IDs of a node, its cluster and its shard, as 40 hex digits each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// This node.
     pub node: String,
-    /// Its cluster.
     pub cluster: String,
-    /// Its shard.
     pub shard: String,
-    /// The secret that keys are hashed under, the same on all nodes of the cluster.
+    /// The secret seed for hashing keys, shared by all nodes of the cluster.
     pub hash_seed: [u8; 16],
 }
 
 impl Identity {
-    /// The names that the node's formation gives. A node that is alone keeps a seed of its own.
+    /// Takes the IDs from the node's formation. A standalone node loads or generates its own hash
+    /// seed.
     ///
     /// # Errors
-    /// If the metadata cannot be read or written.
+    /// Returns an error if the metadata cannot be read or written.
     pub fn of(
         formation: &Formation,
         meta: &dyn Meta,
@@ -43,21 +41,20 @@ impl Identity {
         })
     }
 
-    /// This node's number in Raft.
     pub fn raft_id(&self) -> RaftId {
         raft_id(&self.node)
     }
 
-    /// The name of the shard's group.
+    /// Returns the ID of the shard's Raft group.
     pub fn shard_group(&self) -> GroupId {
         GroupId(self.shard.clone())
     }
 }
 
-/// The number in Raft of the node with this id: its first sixteen digits.
+/// Returns the Raft ID for a node ID: its first 16 hex digits.
 ///
 /// # Panics
-/// If it does not begin with sixteen hexadecimal digits.
+/// Panics if `node` does not start with 16 hex digits.
 pub fn raft_id(node: &str) -> RaftId {
     u64::from_str_radix(&node[..16], 16).expect("a node id is hexadecimal")
 }

@@ -1,10 +1,9 @@
-//! Nodes that join and leave: what `CLUSTER INVITE` and `CLUSTER FORGET` do.
+//! Adds and removes nodes: `CLUSTER INVITE` and `CLUSTER FORGET`.
 //!
-//! Both are a change of the record, which any node can propose, and nothing else;
-//! the rest is up to the leaders ([`members`](super::members)). An invitation
-//! follows from the record, so whoever has lost one asks again. One that is never
-//! used leaves a node in the record that does not answer, and is forgotten like
-//! any other.
+//! Both only change the topology, so any node can propose them. The group leaders do the rest
+//! ([`members`](super::members)). An invitation is derived from the topology, so a lost one can be
+//! requested again. An unused invitation leaves an unreachable node in the topology, which can be
+//! forgotten like any other.
 
 use std::rc::Rc;
 
@@ -17,37 +16,37 @@ use tokio::time::{sleep, timeout};
 use super::Cluster;
 use super::pings::ping;
 
-const UNDECIDED: &str = "the topology has no leader that answers: more of its voters have to be \
-                         there. What was asked for may happen yet";
+const UNDECIDED: &str = "the topology group has no reachable leader; a quorum of its voters must be up. The change \
+ may still be applied";
 
-/// Where a new node is to go.
+/// The shard that a new node joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// Into this shard.
+    /// An existing shard.
     Shard(ShardId),
-    /// Into the one that has the fewest members.
+    /// The shard with the fewest members.
     Smallest,
-    /// Into a new one of this name, which begins with it and has no slots.
+    /// A new shard with this ID, with the node as its first member and no slots.
     New(ShardId),
 }
 
-/// Why a node is not removed.
+/// The reason why `CLUSTER FORGET` failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotForgotten {
-    /// Nobody has ever known it.
+    /// The node was never in the cluster.
     #[error("Unknown node {0}")]
     Unknown(String),
-    /// It would do harm, or nobody can decide it; the text says more.
+    /// Removal would be unsafe, or the topology group is unavailable.
     #[error("{0}")]
     Refused(String),
 }
 
 impl Cluster {
-    /// Records a node that is to join, and returns the plan for it to take. `local` is an address
-    /// of this node, for a cluster that has never been told any; `hash_seed` is the cluster's.
+    /// Adds a node to the topology and returns its invitation. `local` is a host of this node, used
+    /// if it does not know its own address yet. `hash_seed` is the cluster's seed.
     ///
     /// # Errors
-    /// Why it cannot join.
+    /// Returns the reason why the node cannot join, as the text of an error reply.
     pub async fn invite(
         &self,
         (node, address): (NodeId, Address),
@@ -56,7 +55,7 @@ impl Cluster {
         hash_seed: [u8; 16],
     ) -> Result<Plan, String> {
         if self.awaits_join() {
-            return Err("this node has not joined its cluster yet: ask a member".to_owned());
+            return Err("this node has not joined its cluster yet; send the command to a member".to_owned());
         }
         if let Some(plan) = self.founding_plan_for(node) {
             return Ok(plan);
@@ -76,7 +75,7 @@ impl Cluster {
             (secret, self.formation.encrypts()),
             hash_seed,
         );
-        plan.ok_or_else(|| format!("node {node} was removed meanwhile"))
+        plan.ok_or_else(|| format!("node {node} was removed in the meantime"))
     }
 
     /// The plan that formed the cluster, if `node` is in it but seems not to have received it. That
@@ -91,15 +90,15 @@ impl Cluster {
     /// Records that `successor` is to replace `node`, so that the replacement can be resumed.
     ///
     /// # Errors
-    /// Why it was not recorded.
+    /// Returns the reason if the change is rejected or times out.
     pub async fn set_successor(&self, node: NodeId, successor: NodeId) -> Result<(), String> {
         self.agree(&Change::SetSuccessor { node, successor }).await
     }
 
-    /// Removes a node for good, if the cluster can go on without it.
+    /// Removes a node permanently, provided that its shard keeps a quorum or owns no slots.
     ///
     /// # Errors
-    /// See [`NotForgotten`].
+    /// See [`ForgetError`].
     pub async fn forget(self: &Rc<Self>, node: NodeId) -> Result<(), NotForgotten> {
         let topology = self.topology();
         let Some(known) = topology.node(node) else {
@@ -108,7 +107,7 @@ impl Cluster {
         };
         let home = topology.shard(known.shard).expect("a node has a shard");
         if !topology.slots_of(home.id).is_empty() {
-            // Somebody may have died since the last pings.
+            // Ping again, because a member may have failed since the last round.
             let me = self.formation.me();
             let others = home.members.iter().filter(|member| **member != me);
             join_all(others.map(|member| ping(Rc::clone(self), *member))).await;
@@ -119,7 +118,8 @@ impl Cluster {
         seen.map_err(NotForgotten::Refused)
     }
 
-    /// A node that was alone so far may not know where it is, and those who join must.
+    /// Records `local` as this node's host if it has none. A standalone node may not know its
+    /// address, but joining nodes need it.
     async fn make_known(&self, local: String) -> Result<(), String> {
         let me = self.formation.me();
         let mut address = self.address();
@@ -131,7 +131,7 @@ impl Cluster {
         self.see(|topology| topology.node(me).is_some_and(|node| !node.host.is_empty())).await
     }
 
-    /// Whether a majority of those who vote in a shard answers, and still would without `node`.
+    /// Checks that a quorum of the shard's voters is reachable, both with and without `node`.
     fn can_do_without(&self, shard: &Shard, node: NodeId) -> Result<(), String> {
         let answers = |member: &NodeId| {
             let health = self.health_of(*member);
@@ -143,25 +143,25 @@ impl Cluster {
         let (id, count) = (shard.id, voters.len());
         if alive * 2 <= count {
             return Err(format!(
-                "shard {id} can decide nothing: {alive} of its {count} voters answer, which is no \
-                 majority"
+                "shard {id} has no quorum: {alive} of its {count} voters are reachable"
             ));
         }
         let others: Vec<_> = voters.into_iter().filter(|member| *member != node).collect();
         let alive = others.iter().filter(|member| answers(member)).count();
         match others.len() {
             0 => Err(format!(
-                "node {node} is the only one that has all of shard {id}, which owns slots"
+                "node {node} holds the only complete copy of shard {id}, which owns slots"
             )),
             count if alive * 2 <= count => Err(format!(
-                "without node {node}, shard {id} would have no majority: {alive} of its {count} \
-                 other voters answer"
+                "without node {node}, shard {id} would have no quorum: {alive} of its {count} \
+                 other voters are reachable"
             )),
             _ => Ok(()),
         }
     }
 
-    /// The members of a shard that vote, as its group or its leader says; all, if neither does.
+    /// Returns a shard's voters according to the local Raft group or the shard's leader. Falls back
+    /// to all members.
     fn voters_of(&self, shard: &Shard) -> Vec<NodeId> {
         let own = self.shard_group().filter(|_| shard.id == self.formation.shard().id);
         let voters = match own {
@@ -175,7 +175,7 @@ impl Cluster {
         }
     }
 
-    /// Has a change recorded that may be applied twice.
+    /// Commits an idempotent change, retrying until the quorum timeout.
     async fn agree(&self, change: &Change) -> Result<(), String> {
         let agreed = async {
             let mut backoff = self.retry_backoff();
@@ -195,7 +195,7 @@ impl Cluster {
             .unwrap_or_else(|_| Err(UNDECIDED.to_owned()))
     }
 
-    /// Waits until this node's own copy of the record says so.
+    /// Waits until the local topology satisfies `condition`, up to the quorum timeout.
     async fn see(&self, is_so: impl Fn(&Topology) -> bool) -> Result<(), String> {
         let mut changes = self.changes();
         let seen = async {
@@ -222,11 +222,11 @@ fn newcomer(
     Ok(Change::AddNode(Node::new(node, shard, address)))
 }
 
-/// What is to be recorded of a node that was invited before. Its address may have changed since.
+/// Returns the change for a node that was invited before. Its address may have changed since.
 fn again(known: &Node, address: Address, place: Place) -> Result<Change, String> {
     match place {
         Place::Shard(shard) if shard != known.shard => {
-            Err(format!("node {} is in shard {} already", known.id, known.shard))
+            Err(format!("node {} is already in shard {}", known.id, known.shard))
         }
         _ => Ok(Change::SetAddress { node: known.id, address }),
     }

@@ -30,7 +30,7 @@ pub enum JoinState {
     Waiting,
     /// It has never joined one, and this cluster expects a member at its address.
     Claimed(ClusterId),
-    /// It has taken a plan, or invited another node.
+    /// It has accepted a plan, or invited another node.
     Joined,
 }
 

@@ -1,10 +1,9 @@
-//! Who leads what, from three sources: this node's own shard group, what other
-//! leaders announce, and the topology, which all of it ends up in.
+//! Tracks shard leaders from three sources: the local shard group, announcements by other leaders,
+//! and the topology.
 //!
-//! A new leader tells everybody at once, because clients wait; and it proposes
-//! [`Change::SetLeader`] until that is recorded, because whoever was not there
-//! to hear must learn it too. Either may arrive late: every account carries the
-//! term, and an older one is ignored.
+//! A new leader notifies all nodes immediately, because clients are waiting. It also proposes
+//! [`Change::SetLeader`] until that commits, for the nodes that missed the announcement. Either can
+//! arrive late, so both carry the term, and older terms are ignored.
 
 use std::rc::Rc;
 
@@ -16,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{Cluster, Turn};
 
-/// Follows the shard's own group for as long as the node runs.
+/// Background task that tracks the local shard's leader and announces this node's elections.
 pub(super) async fn follow_shard(cluster: Rc<Cluster>, group: GroupHandle) {
     let mut standings = group.watch();
     let mut announced = None;
@@ -36,8 +35,8 @@ pub(super) async fn follow_shard(cluster: Rc<Cluster>, group: GroupHandle) {
 }
 
 impl Cluster {
-    /// What this node's own shard group says. A leader that is only just elected
-    /// counts: its clients wait for the moment that it takes to get ready.
+    /// Updates the leader hint from the local shard group. A newly elected leader counts even
+    /// before it is ready; its clients wait for that.
     fn note_standing(&self, standing: &Standing) {
         let shard = self.formation().shard().id;
         let term = Term(standing.term);
@@ -51,12 +50,13 @@ impl Cluster {
         }
     }
 
-    /// Somebody says that `leader` leads `shard` since `term`.
+    /// Records a hint that `leader` leads `shard` in `term`.
     pub(super) fn note_leader(&self, shard: ShardId, leader: NodeId, term: Term) {
         self.hint(|hints| hints.note(shard, leader, term));
     }
 
-    /// Tells everybody that this node leads its shard since `term`.
+    /// Announces to all peers, and records in the topology, that this node leads its shard in
+    /// `term`.
     async fn announce(self: Rc<Self>, group: GroupHandle, term: u64) {
         let shard = self.formation().shard().id;
         let me = self.formation().me();
@@ -69,20 +69,20 @@ impl Cluster {
                 let told = cluster.peers().announce(node.raft_id(), &cluster_id, news);
                 // A node that misses the announcement learns the leader from the next ping.
                 if let Ok(Err(error)) = timeout(cluster.timing().rpc_timeout(), told).await {
-                    tracing::debug!("announce leadership to node {node}: {error}");
+                    tracing::debug!(%node, %error, "failed to announce leadership");
                 }
             });
         }
         let change = Change::SetLeader { shard, node: me, term: Term(term) };
         let is_wanted = || group.is_leader() && group.term() == term;
-        // A cluster that is only just being formed has no record yet to take it.
+        // The topology rejects the change until the cluster is formed.
         let mut changes = self.changes();
         while !self.is_formed() && changes.changed().await.is_ok() {}
         self.insist(&change, is_wanted).await;
     }
 
-    /// Sees to it that everybody who answers knows who leads this node's shard now. For a node that is
-    /// about to go: clients ask others where to turn to, and must not be sent back here.
+    /// Announces the shard's new leader to all live peers. Called before shutdown, so that peers do
+    /// not redirect clients back to this node.
     pub async fn name_successor(&self) {
         let Some(group) = self.shard_group() else { return };
         let standing = group.watch().borrow().clone();
@@ -101,8 +101,8 @@ impl Cluster {
         join_all(told).await;
     }
 
-    /// A peer announces a leader. Nodes and shards that are not known yet are
-    /// ignored: the topology will tell.
+    /// Handles a leader announcement. Unknown nodes are ignored; the topology will supply the
+    /// leader later.
     pub(super) fn heard(&self, announcement: &Announcement) {
         let Announcement { shard, leader, term } = announcement;
         if let (Ok(shard), Some(leader)) = (shard.0.parse(), self.node_id(*leader)) {

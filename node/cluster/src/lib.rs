@@ -1,39 +1,33 @@
-//! This node as a member of its cluster: who the others are, where they are,
-//! who leads what, and how that is agreed upon.
+//! Cluster membership from one node's point of view: the local copy of the topology, peer addresses
+//! and health, and shard leaders.
 //!
-//! # From alone to together
+//! # Bootstrap and membership changes
 //!
-//! A fresh node is a cluster of its own. `CLUSTER FORM` hands it a plan, which
-//! it keeps in a file and obeys from its next start on, which follows at once
-//! ([`formation`]). The first node of the plan and the first member of each
-//! shard found the groups ([`founding`]). `cluster-cli create` only has to see
-//! that every node has got the same plan; whatever crashes meanwhile, the rest
-//! follows from the plan.
+//! A new node is a single-node cluster. `CLUSTER FORM` gives it a plan, which it stores in a file
+//! and adopts by restarting in place (`formation`). The first node of the plan and the first member
+//! of each shard bootstrap the Raft groups (`bootstrap`). `cluster-cli create` only has to deliver
+//! the same plan to every node; the rest follows from the plan, even across crashes.
 //!
-//! Later, nodes come by invitation and go for good ([`invitations`]). Both are
-//! changes of the record only; that the groups follow it is up to their leaders
-//! ([`members`]), and a node that was removed finds out ([`removal`]).
+//! Later, nodes join by invitation and are removed permanently (`invitations`). Both only change
+//! the topology. The group leaders then reconcile their Raft configurations with it (`members`),
+//! and a removed node learns of its removal (`removal`).
 //!
-//! # What a node knows
+//! # Sources of cluster state
 //!
-//! The *topology* is agreed upon in a Raft group that all nodes listen to
-//! ([`machine`]). Every node may propose changes; they go to whoever leads that
-//! group ([`proposals`]). Beside it there is hearsay, which is faster and may be
-//! wrong: leaders announce themselves to everybody ([`leaders`]), and pings
-//! carry addresses ([`pings`], [`discovery`]). Hearsay only ever decides where a
-//! client or a message is sent next. Whether a node may *serve* is a matter of
-//! its own Raft group.
+//! The *topology* is replicated to all nodes by the topology group (`state_machine`). Any node can
+//! propose a change, which is forwarded to that group's leader (`proposals`). Gossip is faster but
+//! may be wrong: leaders announce themselves to all nodes (`leaders`), and pings carry addresses
+//! (`pings`, `discovery`). Gossip only decides where a client or a message is sent next. Whether a
+//! node may *serve* a request is decided by its own Raft group.
 //!
-//! The last topology that a node has seen is kept for its next start, so that
-//! nodes which have all moved since the cluster was formed still find each
-//! other after all of them were down.
+//! Each node persists the last topology it has seen. After a full restart, nodes therefore find
+//! each other even if all their addresses have changed since the cluster was formed.
 //!
-//! # What is answered from it
+//! # Queries
 //!
-//! Redirections ([`routes`]), and the facts that `CLUSTER …`, `HELLO`, `ROLE` and
-//! `INFO` tell ([`facts`]). The commands themselves are the business of those who
-//! know clients: this crate knows neither sessions nor the engine, and nothing of
-//! the data.
+//! The crate provides redirects (`routes`) and the data behind `CLUSTER …`, `HELLO`, `ROLE` and
+//! `INFO` (`status`). The gateway implements the commands themselves; this crate has no access to
+//! sessions, the engine or the data.
 
 mod acceptance;
 mod addresses;
@@ -114,16 +108,16 @@ use self::versions::Versions;
 /// The topology group's log is compacted when it has grown by this much.
 const SNAPSHOT_LOG_BYTES: u64 = 1 << 20;
 
-/// What has changed, for those who wait for it.
+/// Which input to command routing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// The topology: slots, nodes, addresses.
+    /// The topology (slots, nodes, addresses) or the node's membership state.
     Topology,
-    /// What is heard about leaders.
+    /// The leader hints.
     Leaders,
 }
 
-/// This node's cluster. Lives on the node's thread.
+/// This node's view of its cluster. Confined to the node thread.
 pub struct Cluster {
     formation: Formation,
     options: RefCell<Rc<ClusterOptions>>,
@@ -131,14 +125,14 @@ pub struct Cluster {
     meta: Arc<dyn Meta>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// What a plan for this node may be sealed with, until its next start.
+    /// Decrypts plans sent to this node. Regenerated at every start.
     plan_key: PlanKey,
     /// The plan that takes effect at the next start.
     accepted: RefCell<Option<Plan>>,
-    /// The record, or what stands in for it until the group has told it.
+    /// The latest applied topology or, until the group applies one, the stored copy or the plan.
     topology: RefCell<Rc<Topology>>,
     is_formed: Cell<bool>,
-    /// See [`Cluster::judge_coverage`].
+    /// See [`Cluster::update_coverage`].
     is_down: Cell<bool>,
     removal: Removal,
     /// The cluster that expects a member at this node's address; see [`joining`].
@@ -148,15 +142,15 @@ pub struct Cluster {
     own_address: RefCell<OwnAddress>,
     hints: RefCell<LeaderHints>,
     health: RefCell<health::Peers>,
-    /// As of which epoch those who vote in the topology are known to be the best.
+    /// The epoch at which the topology voters were last found to be optimal.
     weighed: Cell<Option<Epoch>>,
-    /// Who votes in other shards, as their leaders say.
+    /// The voters of each shard, as reported by its leader.
     voters: RefCell<BTreeMap<ShardId, BTreeSet<RaftId>>>,
     versions: Versions,
-    /// Which users the others have.
+    /// The ACL version that each peer last reported.
     heard_users: RefCell<BTreeMap<NodeId, u64>>,
     reports: RefCell<Reports>,
-    /// How far jobs are that move slots.
+    /// The progress of each slot migration.
     progress: RefCell<BTreeMap<JobId, Progress>>,
     addresses: Addresses,
     searches: RefCell<discovery::Searches>,
@@ -164,7 +158,7 @@ pub struct Cluster {
     unreachable: RefCell<Vec<RaftId>>,
     drained: drain::Drained,
     followed: followed::Followed,
-    /// Who does not answer, as it is noted in the journal.
+    /// Failed peers, tracked for the event log.
     missing: RefCell<chronicle::Missing>,
     journal: Rc<dyn Journal>,
     waiting: Waiting,
@@ -182,12 +176,12 @@ struct Groups {
 }
 
 impl Cluster {
-    /// What the node knows before it has talked to anybody. `addresses` is the
-    /// book that `peers` looks nodes up in, and `engine_version` the newest
-    /// revision of the engine's behaviour that this node knows.
+    /// Builds the initial state from the data directory, without contacting any peer. `addresses`
+    /// is the address book that `peers` uses, and `engine_version` is the newest engine version
+    /// that this node supports.
     ///
     /// # Errors
-    /// If the metadata cannot be read.
+    /// Returns an error if the metadata cannot be read or written.
     pub fn new<T: Transport>(
         formation: Formation,
         options: ClusterOptions,
@@ -248,12 +242,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts the topology group beside the shard's, founds both if that is up
-    /// to this node, and takes part in the cluster from then on. `turned` is
-    /// called whenever something has changed that decides where commands go.
+    /// Starts the topology group, bootstraps the groups that the plan assigns to this node, and
+    /// spawns the background tasks. `on_routing_change` is called whenever an input to command
+    /// routing changes.
     ///
     /// # Errors
-    /// If the topology group cannot start, or a group cannot be founded.
+    /// Returns an error if the topology group cannot start or a group cannot be bootstrapped.
     pub async fn start(
         self: &Rc<Self>,
         shard: GroupHandle,
@@ -301,12 +295,12 @@ impl Cluster {
             log: LogKind::Meta,
             data_dir: self.dir.clone(),
             has_replicas: !self.is_alone(),
-            // For nodes that are a little behind.
+            // Keep a log tail so that slightly lagging nodes need no snapshot.
             sizes: Sizes { snapshot_after: SNAPSHOT_LOG_BYTES, kept: SNAPSHOT_LOG_BYTES / 16 },
         }
     }
 
-    /// Takes part no longer. The shard's group is left to whoever started it.
+    /// Stops the background tasks and the topology group. The caller stops the shard's group.
     pub async fn stop(&self) {
         self.tasks.stop().await;
         let groups = self.groups.take();
@@ -315,22 +309,22 @@ impl Cluster {
         }
     }
 
-    /// What this node opens its plan with.
+    /// Returns the key that decrypts plans sent to this node.
     pub fn plan_key(&self) -> &PlanKey {
         &self.plan_key
     }
 
-    /// Which cluster it is, and how it was formed.
+    /// Returns the node's identity and the plan by which it joined its cluster.
     pub fn formation(&self) -> &Formation {
         &self.formation
     }
 
-    /// What this node was told about its part.
+    /// Returns the current cluster configuration, including `CONFIG SET` changes.
     pub fn options(&self) -> Rc<ClusterOptions> {
         Rc::clone(&self.options.borrow())
     }
 
-    /// Replaces what this node was told, after `CONFIG SET`.
+    /// Replaces the cluster configuration after `CONFIG SET`.
     pub fn configure(&self, options: ClusterOptions) {
         let tracked = self.own_address.borrow_mut().track_changes(&*self.meta, &options.address);
         if let Err(error) = tracked {
@@ -343,7 +337,7 @@ impl Cluster {
         self.turn(Turn::Topology);
     }
 
-    /// Whether there is no other node.
+    /// Whether the topology contains exactly one node.
     pub fn is_alone(&self) -> bool {
         self.topology.borrow().nodes().len() == 1
     }
@@ -354,17 +348,16 @@ impl Cluster {
         groups.as_ref().is_some_and(|it| it.shard.is_recovering() || it.topology.is_recovering())
     }
 
-    /// What all nodes agree on, as far as this one knows.
+    /// Returns the local, possibly stale, copy of the topology.
     pub fn topology(&self) -> Rc<Topology> {
         Rc::clone(&self.topology.borrow())
     }
 
-    /// This node's name in Raft.
     pub fn raft_id(&self) -> RaftId {
         self.formation.raft_id()
     }
 
-    /// The group that keeps the topology, while the node runs.
+    /// Returns the topology group, or `None` before `start` and after `stop`.
     pub fn topology_group(&self) -> Option<GroupHandle> {
         self.groups.borrow().as_ref().map(|groups| groups.topology.clone())
     }
@@ -377,7 +370,7 @@ impl Cluster {
         self.formation.cluster_id()
     }
 
-    /// Has this node talk to the others that way from now on.
+    /// Sets the encryption mode of the cluster bus.
     pub fn protect_bus(&self, encryption: consensus::Encryption) {
         self.peers.tls().set(encryption);
     }
@@ -406,12 +399,11 @@ impl Cluster {
         &self.peers
     }
 
-    /// Whether the plan has become the topology group's first entry.
+    /// Whether the topology group has applied the plan on this node since it started.
     fn is_formed(&self) -> bool {
         self.is_formed.get()
     }
 
-    /// Every other node, by id.
     fn others(&self) -> Vec<NodeId> {
         let me = self.formation.me();
         self.topology().nodes().map(|node| node.id).filter(|node| *node != me).collect()
@@ -421,7 +413,8 @@ impl Cluster {
         self.topology().node_by_raft_id(raft_id).map(|node| node.id)
     }
 
-    /// Changes whenever the topology does.
+    /// Returns a receiver that is notified when the topology or the node's cluster configuration
+    /// changes.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -430,28 +423,29 @@ impl Cluster {
         Moment { at: Instant::now(), unix_ms: self.clock.unix_ms() }
     }
 
-    /// The same as others are told: a node that has yet to catch up has nothing that is of use.
+    /// Returns the offset reported to peers and clients. It is 0 until this replica has caught up
+    /// and votes.
     fn shown_offset(&self) -> u64 {
         if self.shard_group().is_some_and(|group| group.votes()) { self.offset() } else { 0 }
     }
 
-    /// How far the shard's log is applied here, as `CLUSTER SHARDS` counts it:
-    /// 0 for nothing.
+    /// Returns the shard's applied index plus one, or 0 if nothing is applied, as in
+    /// `CLUSTER SHARDS`.
     fn offset(&self) -> u64 {
         let applied = self.shard_group().and_then(|group| group.status().applied);
         applied.map_or(0, |position| position.index + 1)
     }
 
-    /// Whether a record is older than the one that this node knows. The group tells its past again at
-    /// every start, and to whoever joins. To believe that would be to let removed users in, and to forget
-    /// where the very nodes are that have to agree on the rest.
+    /// Whether `applied` is older than the local copy. The group replays its log at every start and
+    /// for every joining node. Adopting those old states would readmit deleted users and lose the
+    /// current addresses of the peers that are needed for a quorum.
     fn is_history(&self, told: &Topology) -> bool {
         let age = |it: &Topology| (it.epoch(), it.user_version(), it.function_version());
         let knows_me = told.node(self.formation.me()).is_some() || told.was_removed(self.raft_id());
         !knows_me || age(told) < age(&self.topology())
     }
 
-    /// The topology group has told a new record.
+    /// Adopts a topology that the topology group has applied.
     fn agreed(&self, topology: &Topology) {
         if self.is_history(topology) {
             return;
@@ -464,11 +458,11 @@ impl Cluster {
         self.heard_users.borrow_mut().retain(|node, _| topology.node(*node).is_some());
         self.versions.judge(self.formation.me(), topology);
         if let Err(error) = formation::remember_topology(&*self.meta, topology) {
-            tracing::warn!("keep the topology for the next start: {error}");
+            tracing::warn!(%error, "failed to store the topology for the next start");
         }
         let before = self.topology.replace(Rc::new(topology.clone()));
         self.refresh_join_state();
-        // What has changed while this node was down is no news to the others.
+        // Do not log changes made while this node was down; the other nodes have logged them.
         if was_formed {
             self.note_changes(&before, topology);
         }

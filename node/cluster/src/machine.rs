@@ -1,8 +1,8 @@
-//! The topology as the state machine of the group that spans the cluster.
+//! Adapts [`Topology`] to the Raft state machine interface.
 //!
-//! An entry is an encoded [`Change`]. What came of it is told to the proposer
-//! that waits for it on this node, found by the tag that the entry came with;
-//! and the node is told whenever the record has changed.
+//! Each entry is an encoded [`Change`]. If it was proposed on this node, the entry's tag identifies
+//! the caller that waits for the result. A callback notifies the node whenever the topology
+//! changes.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ use quoris_consensus::{Committed, Load, LogPosition, Machine, Outcomes, Progress
 use quoris_topology::{Change, Outcome, Topology};
 use tokio::sync::oneshot;
 
-/// What became of a proposal: applied, with this result, or not.
+/// The result of applying a proposal, or the reason why it was not applied under its tag.
 pub type Verdict = Result<Outcome, quoris_consensus::Outcome>;
 
-/// Proposals of this node on their way through the log. Cheap to clone.
+/// This node's in-flight topology proposals. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct Waiting(Arc<Mutex<Waiters>>);
 
@@ -26,25 +26,25 @@ struct Waiters {
 }
 
 impl Waiting {
-    /// A new tag, and where its verdict will arrive.
+    /// Allocates a tag and returns it with the receiver for its result.
     pub fn enlist(&self) -> (u64, oneshot::Receiver<Verdict>) {
         let (sender, receiver) = oneshot::channel();
-        let mut waiters = self.0.lock().expect("no panic while held");
+        let mut waiters = self.0.lock().expect("the mutex is not poisoned");
         waiters.last_tag += 1;
         let tag = waiters.last_tag;
         waiters.by_tag.insert(tag, sender);
         (tag, receiver)
     }
 
-    /// Tells the proposer. One that has given up waiting does not mind.
+    /// Delivers the result. The proposer may have stopped waiting.
     fn settle(&self, tag: u64, verdict: Verdict) {
-        let waiter = self.0.lock().expect("no panic while held").by_tag.remove(&tag);
+        let waiter = self.0.lock().expect("the mutex is not poisoned").by_tag.remove(&tag);
         if let Some(waiter) = waiter {
             let _ = waiter.send(verdict);
         }
     }
 
-    /// Receives what was not applied under its tag.
+    /// Returns the callback for proposals that were not appended or whose outcome is unknown.
     pub fn outcomes(&self) -> Outcomes {
         let waiting = self.clone();
         Arc::new(move |tag, outcome| waiting.settle(tag, Err(outcome)))
@@ -56,14 +56,14 @@ pub struct TopologyMachine {
     topology: Topology,
     applied: Option<LogPosition>,
     waiting: Waiting,
-    /// The record has changed since [`TopologyMachine::changed`] was last called.
+    /// The topology has changed since `on_change` was last called.
     is_dirty: bool,
     changed: Box<dyn Fn(&Topology)>,
 }
 
 impl TopologyMachine {
-    /// An empty machine. `changed` is called with the record whenever it has
-    /// changed, and must not call back into the group.
+    /// Creates an empty state machine. `changed` is called with the topology after it changes, and
+    /// must not call back into the group.
     pub fn new(waiting: Waiting, changed: impl Fn(&Topology) + 'static) -> Self {
         Self {
             topology: Topology::unformed(),
@@ -81,11 +81,11 @@ impl Machine for TopologyMachine {
     }
 
     /// # Panics
-    /// If a release later than this one wrote the entry: to go on without it
-    /// would be to disagree with the other nodes from then on.
+    /// Panics if the entry was written by a newer release. Skipping it would make this node diverge
+    /// from the others.
     fn apply(&mut self, entry: Committed<'_>) {
         let change = Change::decode(entry.payload).unwrap_or_else(|error| {
-            panic!("entry {} of the topology: {error}; upgrade this node", entry.position)
+            panic!("cannot decode topology entry {}: {error}; upgrade this node", entry.position)
         });
         let outcome = self.topology.apply(change);
         self.applied = Some(entry.position);
@@ -120,7 +120,7 @@ impl Machine for TopologyMachine {
         loaded: Box<dyn Load>,
     ) -> anyhow::Result<()> {
         let loaded: Box<dyn Any> = loaded;
-        let loaded = loaded.downcast::<Whole>().expect("it is one of this machine's");
+        let loaded = loaded.downcast::<Whole>().expect("the loader was created by this state machine");
         self.topology = Topology::restore(&loaded.0)?;
         self.applied = position;
         (self.changed)(&self.topology);
@@ -163,7 +163,7 @@ mod tests {
         let (tag, mut verdict) = waiting.enlist();
         let (other, mut unheard) = waiting.enlist();
         entry(&mut machine, 1, None, &Change::form(&fixture::plan(3)));
-        assert!(verdict.try_recv().is_err(), "that was another node's");
+        assert!(verdict.try_recv().is_err(), "the entry was proposed by another node");
         entry(&mut machine, 2, Some(tag), &Change::form(&fixture::plan(6)));
         assert_eq!(verdict.try_recv(), Ok(Ok(Outcome::Refused(Refusal::AlreadyFormed))));
         waiting.outcomes()(other, quoris_consensus::Outcome::Unknown);

@@ -1,15 +1,14 @@
-//! The leaders of both groups see that their members are those of the record.
+//! Reconciles the Raft configuration of each group with the topology.
 //!
-//! The topology says who is *meant* to be a member of what. Whoever leads a shard
-//! compares that with the members that its group has, and so does whoever leads
-//! the topology group, of which every node is to be one; each difference is mended
-//! in the steps that [`GroupHandle::approach`] chooses. The topology's leader also
-//! chooses who votes there, as nodes come, go and fail.
+//! The topology holds the *desired* membership. Each shard leader compares it with its group's
+//! configuration, and so does the leader of the topology group, of which every node is a member.
+//! The consensus layer chooses the steps that remove each difference. The topology group's leader
+//! also chooses that group's voters as nodes join, leave and fail.
 //!
-//! A leader may know an old record only. It waits until it is in touch with the
-//! topology group: to bring back a node that was removed would be no harm to the
-//! data, but is not what anybody asked for. A node that was removed itself may
-//! never be in touch again: if it leads, all it does is to let somebody else lead.
+//! A leader's topology may be stale, so it acts only while it is in contact with the topology
+//! group. Re-adding a removed node would not endanger data, but would undo the operator's request.
+//! A removed node may never regain contact; if it is a leader, it only hands over to another
+//! member.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -21,13 +20,13 @@ use tokio::time::{Instant, sleep};
 
 use super::Cluster;
 
-/// Between two looks at what does not announce itself: who has caught up, and who is silent.
+/// How often to poll for changes that trigger no notification: members that caught up or failed.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Between two looks at who votes in the topology.
+/// How often the topology voters are reviewed.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// Looks after the shard's members for as long as the node runs.
+/// Background task that reconciles the shard group's membership.
 pub(super) async fn keep_shard(cluster: Rc<Cluster>, group: GroupHandle) {
     keep(&cluster, &group, |cluster| {
         let topology = cluster.topology();
@@ -38,7 +37,7 @@ pub(super) async fn keep_shard(cluster: Rc<Cluster>, group: GroupHandle) {
     .await;
 }
 
-/// Looks after the topology group for as long as the node runs.
+/// Background task that reconciles the topology group's membership.
 pub(super) async fn keep_topology(cluster: Rc<Cluster>) {
     let Some(group) = cluster.topology_group() else { return };
     keep(&cluster, &group, |cluster| {
@@ -71,7 +70,7 @@ async fn keep(
             // A removed node may be the only one with the complete log. It then leads until another
             // member has caught up.
             group.stand_back(now.is_ready || silence < cluster.timing().leaderless_timeout());
-            // Others that were removed before are no better.
+            // Nodes that were removed earlier are not valid successors either.
             let me = cluster.formation().me().raft_id();
             let topology = cluster.topology();
             Some(Wanted::without(&now, |node| node == me || topology.was_removed(node)))
@@ -83,11 +82,11 @@ async fn keep(
         if let Some(wanted) = wanted.filter(|wanted| !wanted.is_met(&now)) {
             match group.approach(&wanted, led.1).await {
                 Ok(Some(step)) => {
-                    tracing::info!("members of group {}: {step}", group.group());
+                    tracing::info!(group = %group.group(), %step, "changed group membership");
                     has_moved = true;
                 }
                 Ok(None) => {}
-                Err(error) => tracing::debug!("members of group {}: {error}", group.group()),
+                Err(error) => tracing::debug!(group = %group.group(), %error, "failed to change group membership"),
             }
         }
         if has_moved {
@@ -101,8 +100,8 @@ async fn keep(
     }
 }
 
-/// Chooses who votes in the topology group, and records the plan of a new cluster there, whenever
-/// this node leads it.
+/// Background task of the topology group's leader: commits the plan of a new cluster and revises
+/// the topology voters.
 pub(super) async fn keep_record(cluster: Rc<Cluster>) {
     let Some(group) = cluster.topology_group() else { return };
     let mut standing = group.watch();
@@ -116,7 +115,7 @@ pub(super) async fn keep_record(cluster: Rc<Cluster>) {
             && let Some(change) = cluster.amendment()
             && let Err(error) = cluster.propose(&change).await
         {
-            tracing::debug!("record in the topology: {error}");
+            tracing::debug!(%error, "failed to update the topology");
             pause = backoff.next_delay();
         } else {
             backoff.reset();
@@ -130,17 +129,17 @@ pub(super) async fn keep_record(cluster: Rc<Cluster>) {
 }
 
 impl Cluster {
-    /// What the leader of the topology group has to record of its own accord.
+    /// Returns the change that the topology group's leader should propose next, if any.
     fn amendment(&self) -> Option<Change> {
         if !self.is_formed() {
-            // Who leads before there is a record has founded the group.
+            // A node that leads before the first entry is the one that bootstrapped the group.
             return Some(Change::form(self.formation().plan()));
         }
         let (topology, now) = (self.topology(), Instant::now());
         let health = self.health.borrow();
         let is_alive =
             |node| health.silent_for(node, now) < self.timing().voter_replacement_timeout();
-        // To weigh all nodes takes a while where there are many.
+        // Revising the voters is expensive in a large cluster, so skip it if nothing changed.
         let is_weighed = self.weighed.get() == Some(topology.epoch());
         if is_weighed && topology.voters().iter().all(|voter| is_alive(*voter)) {
             return None;
@@ -153,15 +152,16 @@ impl Cluster {
         None
     }
 
-    /// Nodes that have never answered this one. Somebody who was invited and has not come is one of
-    /// them, and would only be called in vain many times a second.
+    /// Returns the peers that this node has never seen, such as invited nodes that have not
+    /// started. Replicating to them would only fail many times per second.
     fn absent(&self) -> BTreeSet<RaftId> {
         let health = self.health.borrow();
         let absent = self.others().into_iter().filter(|node| !health.was_heard(*node));
         absent.map(|node| node.raft_id()).collect()
     }
 
-    /// Whether the record that this node has is the one that counts, but for a moment.
+    /// Whether this node leads the topology group or has recently heard from its leader, so that
+    /// the local topology is nearly current.
     fn is_in_touch(&self) -> bool {
         let Some(group) = self.topology_group() else { return false };
         let is_recent = |heard: Instant| heard.elapsed() < self.timing().leader_contact_timeout();

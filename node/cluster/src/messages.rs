@@ -1,4 +1,4 @@
-//! The cluster as the way that messages between clients of different nodes take.
+//! Streams that carry pub/sub messages between nodes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +10,7 @@ use quoris_proto::messages::Parcel;
 use super::Cluster;
 
 impl Cluster {
-    /// The other nodes, each with whether it is in this node's shard.
+    /// Maps each peer to whether it is in this node's shard.
     pub fn neighbours(&self) -> BTreeMap<RaftId, bool> {
         let (topology, me) = (self.topology(), self.formation.me());
         let home = topology.node(me).map(|node| node.shard);
@@ -18,10 +18,10 @@ impl Cluster {
         others.map(|node| (node.id.raft_id(), Some(node.shard) == home)).collect()
     }
 
-    /// Opens a stream of messages to another node; see [`quoris_consensus::Peers::converse`].
+    /// Opens a pub/sub stream to a peer, and returns the stream of that peer's subscriptions.
     ///
     /// # Errors
-    /// If it cannot be reached or does not want to hear.
+    /// Returns an error if the peer is unreachable or rejects the stream.
     pub async fn converse(
         &self,
         with: RaftId,

@@ -1,4 +1,4 @@
-//! What slots that move need of the cluster: a way to the other shard, and how far each job is.
+//! Cluster support for slot migration: streams to the target shard, and job progress.
 
 use std::io;
 
@@ -11,31 +11,29 @@ use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 
-/// How far a job is, as the leader of its source knows. Goes with pings.
+/// A job's progress as reported by its source leader. Carried in pings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
-    /// Its attempt.
     pub attempt: u32,
-    /// Clients wait for the outcome.
+    /// The slots are sealed, so their clients are waiting for the decision.
     pub is_sealed: bool,
-    /// About how many keys there are to send altogether.
+    /// The estimated number of keys to send.
     pub keys_total: u64,
-    /// How many were sent; one that changes is sent again.
+    /// Keys sent so far. A key that changes is sent, and counted, again.
     pub keys_sent: u64,
-    /// How many bytes that made.
     pub bytes_sent: u64,
-    /// How many in the last second.
+    /// Bytes sent in the last second.
     pub bytes_per_second: u64,
-    /// What keeps it from going on.
+    /// The error that is blocking the job; empty if there is none.
     pub problem: String,
 }
 
 impl Cluster {
-    /// Opens a stream that carries slots to another node; see [`quoris_consensus::Peers::transfer`].
+    /// Opens a stream of migration chunks to the target leader, and returns its acknowledgments.
     ///
     /// # Errors
-    /// If it cannot be reached or does not want to hear.
+    /// Returns an error if the peer is unreachable or rejects the stream.
     pub async fn transfer(
         &self,
         to: NodeId,
@@ -52,19 +50,19 @@ impl Cluster {
         self.peers().transfer(opening, parcels).await
     }
 
-    /// Who leads a shard, as far as this node has heard.
+    /// Returns a shard's last known leader.
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         let topology = self.topology();
         let shard = topology.shard(shard)?;
         self.hints.borrow().leader_of(shard)
     }
 
-    /// A step of a job that this node proposes now.
+    /// Builds the change for a migration step, stamped with the current time.
     pub fn step(&self, id: JobId, step: Step) -> Change {
         Change::AdvanceMigration { id, step, at_ms: self.clock.unix_ms() }
     }
 
-    /// Tells the topology, for as long as it has not heard, that one side of a job has cleaned up.
+    /// Proposes, until it is recorded, that one side of a job has cleaned up.
     pub async fn settle(&self, id: JobId, side: Side) {
         let is_open = |job: &Migration| match side {
             Side::Source => !job.source_settled,
@@ -74,17 +72,17 @@ impl Cluster {
         self.insist(&Change::SettleMigration { id, side }, is_wanted).await;
     }
 
-    /// How far a job is, as this node knows or has heard.
+    /// Returns a job's last known progress.
     pub fn progress_of(&self, job: JobId) -> Option<Progress> {
         self.progress.borrow().get(&job).cloned()
     }
 
-    /// This node has moved a job on.
+    /// Records the progress of a job that this node runs.
     pub fn note_progress(&self, job: JobId, progress: Progress) {
         self.progress.borrow_mut().insert(job, progress);
     }
 
-    /// What this node tells of the jobs whose source it leads.
+    /// Returns the progress of the jobs whose source shard this node leads.
     pub(super) fn own_progress(&self) -> Vec<(JobId, Progress)> {
         if !self.leads() {
             return Vec::new();
@@ -94,7 +92,7 @@ impl Cluster {
         own.filter_map(|job| Some((job.id, self.progress_of(job.id)?))).collect()
     }
 
-    /// A node tells how far its jobs are.
+    /// Merges the progress from a peer's ping and drops unknown jobs.
     pub(super) fn hear_progress(&self, told: Vec<(JobId, Progress)>) {
         let topology = self.topology();
         let mut known = self.progress.borrow_mut();

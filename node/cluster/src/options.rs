@@ -1,4 +1,4 @@
-//! What a node is told about its part in a cluster.
+//! The cluster-related configuration of a node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -6,15 +6,14 @@ use std::net::IpAddr;
 use quoris_topology::{Address, EndpointType};
 use serde::{Deserialize, Serialize};
 
-/// The directives of the cluster.
+/// The `cluster-*` directives that this crate uses.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent directives")]
 pub struct ClusterOptions {
-    /// `cluster-enabled`: answer `CLUSTER …`.
+    /// `cluster-enabled`: whether `CLUSTER …` commands are available.
     pub is_enabled: bool,
     /// `cluster-require-join`.
     pub requires_join: bool,
-    /// Where this node is to be reached.
     pub address: LocalAddress,
     /// `cluster-preferred-endpoint-type`.
     pub preferred: EndpointType,
@@ -24,10 +23,10 @@ pub struct ClusterOptions {
     pub balances_leaders: bool,
 }
 
-/// Where the node thinks it is: what it listens at, or was told to announce.
+/// The node's configured address: the `cluster-announce-*` values, or else its listening ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalAddress {
-    /// `cluster-announce-ip`; a node that was not told does not know.
+    /// `cluster-announce-ip`. Without it, the node does not know its own host.
     pub host: Option<String>,
     /// `cluster-announce-hostname`.
     pub hostname: Option<String>,
@@ -37,7 +36,7 @@ pub struct LocalAddress {
     pub port: u16,
     /// `cluster-announce-bus-port` or the port of the bus.
     pub bus_port: u16,
-    /// `cluster-announce-tls-port` or the port of those who come by TLS; 0 for none.
+    /// `cluster-announce-tls-port` or the TLS client port; 0 for none.
     pub tls_port: u16,
     /// The addresses in `bind`.
     pub bind: Vec<IpAddr>,
@@ -54,7 +53,7 @@ pub(super) enum AddressPart {
 }
 
 impl LocalAddress {
-    /// As an address; the host is empty if it is not known.
+    /// Converts to an [`Address`], whose host is empty if unknown.
     pub fn to_address(&self) -> Address {
         Address {
             host: self.host.clone().unwrap_or_default(),
@@ -101,7 +100,7 @@ impl LocalAddress {
         if is_unchanged(AddressPart::BusPort) {
             address.bus_port = recorded.bus_port;
         }
-        // The tool that added this node may not have known that it has a TLS port.
+        // `cluster-cli` may not have known about the TLS port when it added this node.
         if is_unchanged(AddressPart::TlsPort) && recorded.tls_port != 0 {
             address.tls_port = recorded.tls_port;
         }
@@ -125,7 +124,7 @@ mod tests {
         let table = [
             ("nothing has changed", local("", 7000), Some(&last), ("192.0.2.1", 30000)),
             ("another port", local("", 7001), Some(&last), ("192.0.2.1", 7001)),
-            ("told its host", local("10.0.0.1", 7000), Some(&last), ("10.0.0.1", 30000)),
+            ("announced host", local("10.0.0.1", 7000), Some(&last), ("10.0.0.1", 30000)),
             ("first time", local("", 7000), None, ("192.0.2.1", 7000)),
         ];
         for (name, now, last, (host, port)) in table {

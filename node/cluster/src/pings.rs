@@ -1,9 +1,8 @@
-//! A ping to every node once a second, and what goes with it.
+//! Periodic pings to every peer, and the gossip that they carry.
 //!
-//! Both sides say where they are, how far their log is applied and, if they
-//! lead, since which term. So whoever has moved or has been asleep is up to
-//! date within a second, although nothing of this is needed for a cluster that
-//! is at rest.
+//! Both the ping and its reply carry the sender's address, replication offset and, for a leader,
+//! its term. A node that has moved or was suspended is therefore up to date within one ping
+//! interval (a second by default). A stable cluster does not depend on any of this.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,45 +21,43 @@ use super::removal::Notice;
 use super::reports::Report;
 use super::{Cluster, Moment, Progress, versions};
 
-/// What a node says about itself. Fields may be added; a release that does not
-/// know one skips it.
+/// The sender's status, in a ping or its reply. Fields may be added; older releases ignore unknown
+/// ones.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct News {
-    /// Where it is now.
     address: Address,
     #[serde(default)]
     discovery: Discovery,
-    /// The shard that it is of, or was before it was removed.
+    /// The sender's shard, or its former shard if it was removed.
     #[serde(default)]
     shard: Option<ShardId>,
-    /// How far its shard's log is applied here; 0 for nothing.
+    /// The sender's replication offset; 0 if it has no data.
     applied: u64,
-    /// Since which term it leads its shard, if it does.
+    /// The sender's term, if it is its shard's leader.
     leads: Option<Term>,
-    /// Who votes in its shard, if it leads that.
+    /// The shard's voters, if the sender is its leader.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     voters: BTreeSet<RaftId>,
-    /// The newest revision of the engine's behaviour that it knows.
+    /// The newest engine version that the sender supports.
     #[serde(default = "oldest")]
     engine_version: u32,
-    /// The same for the other members of its shard, as far as it knows.
+    /// The known engine versions of the other members of the sender's shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     shard_versions: Vec<(NodeId, u32)>,
-    /// The number of the users that it has.
+    /// The sender's ACL version.
     #[serde(default)]
     users: u64,
-    /// What it found when it last digested its state.
+    /// The sender's latest state digest.
     verified: Option<Report>,
-    /// To a node that was removed from the cluster: that it was.
+    /// In a reply: the recipient was removed from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     removed: Option<Notice>,
-    /// It is to lead nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_drained: bool,
-    /// Servers of another kind follow it.
+    /// The sender has Redis replicas (PSYNC).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_followed: bool,
-    /// How far the jobs are whose slots it sends.
+    /// The progress of the migrations that the sender runs as source leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moves: Vec<(JobId, Progress)>,
     #[serde(default)]
@@ -71,7 +68,7 @@ fn oldest() -> u32 {
     versions::OLDEST
 }
 
-/// Pings for as long as the node runs.
+/// Background task that pings every peer once per ping interval.
 pub(super) async fn ping_all(cluster: Rc<Cluster>) {
     let mut rounds = interval(cluster.timing().ping_interval());
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -91,7 +88,7 @@ pub(super) async fn ping_all(cluster: Rc<Cluster>) {
     }
 }
 
-/// Asks a node whether it is there, and waits for the answer.
+/// Pings a peer, waits for the reply and updates the failure detector.
 pub(super) async fn ping(cluster: Rc<Cluster>, node: NodeId) {
     let answer = cluster.exchange_news(node.raft_id()).await;
     let now = cluster.now();
@@ -102,7 +99,7 @@ pub(super) async fn ping(cluster: Rc<Cluster>, node: NodeId) {
             cluster.health.borrow_mut().pong(node, offset, now);
         }
         Err(error) => {
-            tracing::debug!("ping node {node}: {error}");
+            tracing::debug!(%node, %error, "ping failed");
             cluster.falls_silent(node, now);
         }
     }
@@ -127,7 +124,7 @@ impl Cluster {
         Ok(news)
     }
 
-    /// A peer has sent a ping; the answer is this node's own news.
+    /// Handles an incoming ping and returns the encoded reply.
     pub(super) fn asked(&self, from: RaftId, at: IpAddr, news: &[u8]) -> Bytes {
         let news: Option<News> = serde_json::from_slice(news).ok();
         let discovery = news.as_ref().map_or_else(Discovery::default, |news| {
@@ -173,12 +170,11 @@ impl Cluster {
             moves,
             quorum_loss: self.quorum_loss(),
         };
-        serde_json::to_vec(&news).expect("news has only strings for keys").into()
+        serde_json::to_vec(&news).expect("all map keys are strings").into()
     }
 
-    /// Takes in what a node says about itself, and in an answer about this one;
-    /// returns how far it is. Nothing can be learnt from what this release does
-    /// not understand.
+    /// Applies a peer's gossip and returns its replication offset. A payload that could not be
+    /// parsed is ignored and yields 0. Removal notices are accepted only from replies.
     fn learn(&self, node: NodeId, news: Option<News>, is_answer: bool) -> u64 {
         let Some(news) = news else { return 0 };
         let News {

@@ -1,4 +1,4 @@
-//! Changes of the topology on their way into its group, from any node.
+//! Proposes topology changes, forwarding them to the topology group's leader if necessary.
 
 use bytes::Bytes;
 use quoris_consensus::{GroupId, Proposal, ProposeError, RaftId, Stamp};
@@ -7,15 +7,16 @@ use tokio::time::{sleep, timeout};
 
 use super::Cluster;
 
-/// The version of the rules for topology entries; goes with each.
+/// The engine version stamped on every topology entry.
 const ENGINE_VERSION: u32 = 1;
 
 impl Cluster {
-    /// Proposes an encoded change to the topology group, which this node has to
-    /// lead, and waits until it has been applied here. The answer is empty.
+    /// Proposes an encoded change on the topology group's leader, which must be this node, and
+    /// waits until it is applied. The reply is empty.
     ///
     /// # Errors
-    /// As [`ProposeError`] says.
+    /// Fails if the change is malformed or rejected, if this node is not the leader, or if the
+    /// outcome is unknown.
     pub(super) async fn propose_here(&self, payload: Bytes) -> Result<Bytes, ProposeError> {
         if let Err(error) = Change::decode(&payload) {
             return Err(ProposeError::Refused(error.to_string().into()));
@@ -39,11 +40,11 @@ impl Cluster {
         }
     }
 
-    /// Proposes a change wherever the topology group's leader is, once.
+    /// Proposes a change to the topology group's leader, without retrying.
     ///
     /// # Errors
-    /// As [`ProposeError`] says; [`ProposeError::NotAppended`] also while there
-    /// is no leader.
+    /// Returns [`ProposeError::NotAppended`] if there is no leader, [`ProposeError::Unknown`] after
+    /// the quorum timeout, or the topology's rejection.
     pub async fn propose(&self, change: &Change) -> Result<(), ProposeError> {
         let payload = Bytes::from(change.encode());
         let group = self.topology_group();
@@ -64,8 +65,8 @@ impl Cluster {
         self.peers().propose(leader, &self.cluster_id(), &group, payload).await
     }
 
-    /// Proposes a change until it has taken effect or was refused, or nobody
-    /// wants it any more. Only for changes that may be applied twice.
+    /// Retries a proposal until it is applied or rejected, or `is_wanted` returns false. The change
+    /// must be idempotent.
     pub(super) async fn insist(&self, change: &Change, is_wanted: impl Fn() -> bool) {
         let mut backoff = self.background_backoff();
         while is_wanted() {
@@ -73,7 +74,7 @@ impl Cluster {
                 Ok(()) => return,
                 Err(ProposeError::Refused(reason)) => {
                     let reason = String::from_utf8_lossy(&reason);
-                    tracing::warn!("the topology refused {change:?}: {reason}");
+                    tracing::warn!(?change, %reason, "topology change rejected");
                     return;
                 }
                 Err(ProposeError::NotAppended { .. } | ProposeError::Unknown) => {}

@@ -1,14 +1,13 @@
-//! A node that its cluster has removed, and how it finds out.
+//! How a node learns that it was removed from its cluster.
 //!
-//! It may see the entry that removes it. If it does not, because it was down or
-//! the others were faster to leave it out of their group, it is told in answer to
-//! its next ping: they remember for ever who has left. From then on it serves
-//! nobody, whatever it holds, and remembers that itself.
+//! The node may apply the entry that removes it. If it misses that entry, because it was down or
+//! was dropped from the topology group first, the reply to its next ping tells it; the topology
+//! remembers removed nodes forever. From then on the node serves no data, and it persists that
+//! fact.
 //!
-//! It goes on voting, though. Whoever is removed from a group of two is needed for
-//! the decision that makes it a group of one. So those that answer its pings also
-//! say whether a group still counts it as a member, and until none does,
-//! `CLUSTER RESET` waits.
+//! A removed node keeps voting, because shrinking a group of two to one needs both members. Ping
+//! replies therefore also say whether any Raft group still has the node as a member, and
+//! `CLUSTER RESET` waits until none does.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,40 +18,40 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cluster, FormationError, Turn, formation};
 
-/// What a node is told that was removed.
+/// Tells a removed node about its removal, in the reply to its ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Notice {
-    /// A group of which the one that answers is a member counts it as one, too.
+    /// One of the sender's Raft groups may still have the removed node as a member.
     is_counted: bool,
-    /// Its whole shard has left the cluster, so that nobody needs its vote there.
+    /// The removed node's whole shard has left the cluster, so its vote is no longer needed there.
     #[serde(default)]
     is_disbanded: bool,
 }
 
-/// What this node knows of its own removal.
+/// This node's knowledge of its own removal.
 #[derive(Debug, Default)]
 pub(super) struct Removal {
     is_known: Cell<bool>,
-    /// What each node has said that answers.
+    /// The latest notice from each responsive peer.
     notices: RefCell<BTreeMap<NodeId, Notice>>,
 }
 
 impl Removal {
-    /// As it was when the node stopped.
+    /// Restores the state from the persisted flag.
     pub(super) fn known(is_known: bool) -> Self {
         Self { is_known: Cell::new(is_known), notices: RefCell::default() }
     }
 }
 
 impl Cluster {
-    /// Whether the cluster has removed this node, as far as it knows. It then serves nobody.
+    /// Whether this node knows that it was removed. A removed node serves no data.
     pub fn is_removed(&self) -> bool {
         self.removal.is_known.get()
     }
 
-    /// Whether the node can forget what it has promised: it was removed, and nobody counts it any
-    /// more who answers. One of those has to be of its shard, as far as it had others and the shard is still
-    /// there: the rest of the cluster does not know whom that counts.
+    /// Whether this node may discard its Raft state: it was removed, and no responsive peer still
+    /// counts it as a member. If its shard still exists and has other voters, one of them must
+    /// confirm that, because other nodes do not know the shard's configuration.
     pub fn is_released(&self) -> bool {
         let notices = self.removal.notices.borrow();
         let is_peer = |node: &NodeId| {
@@ -67,15 +66,16 @@ impl Cluster {
         self.is_removed() && !notices.is_empty() && !is_counted && is_sure
     }
 
-    /// Has the node begin anew with its next start, as one that nobody knows.
+    /// Marks the node to be wiped and given a new ID at its next start.
     ///
     /// # Errors
-    /// The node may or may not begin anew.
+    /// Returns an error if the formation file cannot be written. The reset may or may not happen
+    /// then.
     pub fn leave(&self) -> Result<(), FormationError> {
         formation::leave(&*self.disk, &self.dir, self.formation.plan())
     }
 
-    /// What a removed node of a shard is to be told that has sent a ping.
+    /// Builds the notice for a removed node that has sent a ping.
     pub(super) fn notice_for(&self, node: RaftId, shard: Option<ShardId>) -> Notice {
         let is_disbanded = shard.is_some_and(|shard| self.topology().shard(shard).is_none());
         Notice { is_counted: self.may_count_on(node), is_disbanded }
@@ -88,17 +88,17 @@ impl Cluster {
         groups.any(|group: GroupHandle| group.has_member(node) || !group.has_members())
     }
 
-    /// What a node has said about this one.
+    /// Records the removal notice, or its absence, in a peer's reply.
     pub(super) fn take_notice(&self, from: NodeId, notice: Option<Notice>) {
         let Some(notice) = notice else {
-            // It has not heard of it, perhaps because it was removed itself.
+            // The peer does not know of the removal, possibly because it was removed too.
             return self.forget_notice(from);
         };
         self.removal.notices.borrow_mut().insert(from, notice);
         self.learn_of_removal();
     }
 
-    /// A node does not answer, and so says nothing.
+    /// Discards a peer's notice, for example because it stopped responding.
     pub(super) fn forget_notice(&self, of: NodeId) {
         self.removal.notices.borrow_mut().remove(&of);
     }
@@ -108,12 +108,9 @@ impl Cluster {
             return;
         }
         let (me, cluster) = (self.formation.me(), self.cluster_id());
-        tracing::warn!(
-            "this node, {me}, was removed from cluster {cluster}: it serves nobody any more. CLUSTER \
-             RESET empties it, so that it can join a cluster again"
-        );
+        tracing::warn!(node = %me, %cluster, "this node was removed from its cluster and no longer serves data; run CLUSTER RESET to reuse it");
         if let Err(error) = formation::remember_removal(&*self.meta) {
-            tracing::error!("remember that this node was removed: {error}");
+            tracing::error!(%error, "failed to store the node's removal");
         }
         self.retire();
         // Wakes the membership tasks, which let this node campaign again if its groups have no leader.
@@ -121,7 +118,7 @@ impl Cluster {
         self.turn(Turn::Topology);
     }
 
-    /// A node that was removed leads nothing any more, unless nobody else can.
+    /// Stops this node from campaigning in either group, unless no other member can lead.
     pub(super) fn retire(&self) {
         for group in self.shard_group().into_iter().chain(self.topology_group()) {
             group.stand_back(true);

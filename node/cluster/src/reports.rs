@@ -1,9 +1,9 @@
-//! What the replicas of this node's shard found when they digested their states, and who of them is
-//! wrong.
+//! Detects replica divergence by comparing the state digests of this shard's members.
 //!
-//! Each tells its last [`Report`] with its pings, and each compares for itself. What a majority of the
-//! voters says is right. Where there is none, as always with two voters, nobody knows who is wrong,
-//! and people have to decide.
+//! Each replica sends its latest [`DigestReport`] in its pings and does the comparison itself. The
+//! digest that a quorum of voters reports is taken as correct. Without such a quorum, as in any
+//! disagreement between two voters, the faulty replica cannot be identified and an operator has to
+//! decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 
-/// The state of a replica as of one entry.
+/// The digest of a replica's state at one log index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
     index: u64,
-    /// In hexadecimal digits.
+    /// 32 hex digits.
     digest: String,
 }
 
@@ -25,21 +25,21 @@ pub(super) struct Report {
 #[derive(Debug, Default)]
 pub(super) struct Reports(BTreeMap<RaftId, Report>);
 
-/// What comes of comparing reports on the same entry.
+/// The result of comparing the digests reported for one log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
-    /// The entry; 0 if there are no reports.
+    /// The log index; 0 if there are no reports.
     pub index: u64,
-    /// Whose state is that of a majority.
+    /// Replicas whose digest matches the quorum's.
     pub right: Vec<RaftId>,
-    /// Whose state is another.
+    /// Replicas whose digest differs from the quorum's.
     pub wrong: Vec<RaftId>,
-    /// Whose states differ while none of them is that of a majority.
+    /// Replicas that disagree while no digest has a quorum.
     pub at_odds: Vec<RaftId>,
 }
 
 impl Reports {
-    /// Replaces the report of a replica. One that has started anew has none.
+    /// Replaces a replica's report. A replica that has restarted reports `None`.
     fn hear(&mut self, from: RaftId, report: Option<Report>) {
         match report {
             Some(report) => self.0.insert(from, report),
@@ -47,7 +47,7 @@ impl Reports {
         };
     }
 
-    /// Compares the reports of members on the entry that `me` reports on, or else on the last one.
+    /// Compares the members' reports at the index that `me` reported, or else at the highest index.
     fn compare(
         &self,
         me: RaftId,
@@ -81,7 +81,7 @@ impl Reports {
 }
 
 impl Cluster {
-    /// The state of this node as of an entry has been digested.
+    /// Records the digest of this node's state at `index`.
     pub fn report(&self, index: u64, digest: u128) {
         let report = Report { index, digest: format!("{digest:032x}") };
         self.reports.borrow_mut().hear(self.raft_id(), Some(report));
@@ -91,12 +91,12 @@ impl Cluster {
         self.reports.borrow().0.get(&self.raft_id()).cloned()
     }
 
-    /// Another replica of this node's shard has said what it found.
+    /// Records the digest from a ping of another member of this shard.
     pub(super) fn hear_report(&self, from: RaftId, report: Option<Report>) {
         self.reports.borrow_mut().hear(from, report);
     }
 
-    /// What is known by now about the replicas of this node's shard.
+    /// Compares the digests currently known for this node's shard.
     pub fn comparison(&self) -> Comparison {
         let Some(group) = self.shard_group() else { return Comparison::default() };
         let standing = group.watch();
@@ -105,7 +105,7 @@ impl Cluster {
         reports.compare(self.raft_id(), &standing.voters, &standing.learners)
     }
 
-    /// Keeps for later who differs.
+    /// Writes a divergence to the event log.
     pub fn note_difference(&self, found: &Comparison) {
         let topology = self.topology();
         let parties = |nodes: &[RaftId]| {
@@ -115,7 +115,7 @@ impl Cluster {
         self.journal.note(Event::ReplicasDiffer { index: found.index, wrong, at_odds });
     }
 
-    /// Nodes as people know them, separated by commas.
+    /// Formats Raft IDs as comma-separated node IDs.
     pub fn names_of(&self, nodes: &[RaftId]) -> String {
         let name = |id: &RaftId| match self.node_id(*id) {
             Some(node) => node.to_string(),
@@ -137,7 +137,7 @@ mod tests {
         all.compare(me, &(1..=voters).collect(), &BTreeSet::from([9]))
     }
 
-    /// What it is about, how many voters there are, what they report, and what follows.
+    /// Case name, number of voters, reports and expected result.
     type Row = (&'static str, RaftId, &'static [(RaftId, u64, &'static str)], Comparison);
 
     #[test]
@@ -168,13 +168,13 @@ mod tests {
             ("two cannot decide", 2, &[(1, 7, "a"), (2, 7, "b")], found(7, &[], &[], &[1, 2])),
             ("another entry", 3, &[(1, 7, "a"), (2, 8, "b"), (3, 8, "b")], found(7, &[], &[], &[])),
             (
-                "a learner has no say",
+                "a learner does not count towards the quorum",
                 3,
                 &[(1, 7, "a"), (2, 7, "b"), (9, 7, "a")],
                 found(7, &[], &[], &[1, 9, 2]),
             ),
             (
-                "nor has a stranger",
+                "non-members are ignored",
                 3,
                 &[(1, 7, "a"), (5, 7, "b"), (6, 7, "b")],
                 found(7, &[], &[], &[]),

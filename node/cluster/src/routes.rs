@@ -1,31 +1,30 @@
-//! Where a command for a slot is to be executed, as the topology has it.
+//! Routes commands by slot, using the local topology and the node's membership state.
 
 use quoris_consensus::RaftId;
 use quoris_topology::{Routing, SLOT_COUNT, Slot};
 
 use super::Cluster;
 
-/// What to do with a command.
+/// The routing decision for a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// Execute it here.
+    /// Execute the command on this node.
     Local,
-    /// Send the client there. Never this node itself.
+    /// Redirect the client. The target is never this node.
     Moved {
-        /// The host as clients are to be told.
+        /// The host advertised to clients.
         host: String,
-        /// The port.
         port: u16,
     },
-    /// The shard has no leader that is known of: wait a little.
+    /// The shard has no known leader. Hold the command briefly.
     LeaderUnknown,
-    /// Nobody can execute it; the client is told why, in Redis's words.
+    /// Reply with this `CLUSTERDOWN` error.
     Down(String),
 }
 
 impl Cluster {
-    /// With `cluster-require-full-coverage`, one slot without an owner puts the
-    /// whole cluster down. Counting them is too much for every request.
+    /// Caches whether the cluster is down because `cluster-require-full-coverage` is set and a slot
+    /// has no owner. Counting slots is too slow to do per request.
     pub(super) fn judge_coverage(&self) {
         let is_complete = self.topology.borrow().assigned_slot_count() == SLOT_COUNT;
         self.is_down.set(self.options().require_full_coverage && !is_complete);
@@ -44,8 +43,9 @@ impl Cluster {
         owner.is_some() && owner == home && !self.is_down.get() && self.refusal().is_none()
     }
 
-    /// Where a command for `slot` goes. `leads`: this node leads its own shard. `readonly`: the
-    /// connection has said `READONLY` and the command only reads. `tls`: it is told ports for TLS.
+    /// Routes a command for `slot`. `is_leader` is true if this node leads its own shard.
+    /// `readonly` is true if the connection is in `READONLY` mode and the command is read-only.
+    /// `tls` selects the port in redirects.
     pub fn route(&self, slot: Slot, leads: bool, readonly: bool, tls: bool) -> Route {
         if let Some(refusal) = self.refusal() {
             return Route::Down(refusal.to_owned());
@@ -64,7 +64,8 @@ impl Cluster {
         }
     }
 
-    /// Where clients reach another node, those who come by TLS or others.
+    /// Returns a peer's advertised host and its TLS or plaintext client port. `None` for this node
+    /// or an unknown one.
     pub fn client_address(&self, node: RaftId, tls: bool) -> Option<(String, u16)> {
         let topology = self.topology.borrow();
         let node = topology.node_by_raft_id(node)?;

@@ -1,4 +1,4 @@
-//! The tasks of a cluster member, all of which end with it.
+//! The set of background tasks that [`Cluster`](crate::Cluster) owns.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 pub(super) struct Tasks(RefCell<Option<JoinSet<()>>>);
 
 impl Tasks {
-    /// Runs a task on this thread until it is done or all are stopped.
+    /// Runs a task on this thread until it finishes or [`Tasks::stop`] is called.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         let mut tasks = self.0.borrow_mut();
         let tasks = tasks.get_or_insert_default();
@@ -18,7 +18,7 @@ impl Tasks {
         tasks.spawn_local(task);
     }
 
-    /// Stops all of them.
+    /// Aborts all tasks and waits for them to end.
     pub(super) async fn stop(&self) {
         let tasks = self.0.take();
         if let Some(mut tasks) = tasks {

@@ -11,7 +11,7 @@ use super::Cluster;
 use super::pings::ping;
 
 impl Cluster {
-    /// Waits until all nodes that answer have the users of this number, or until `deadline`.
+    /// Pings peers until every live one has at least this ACL version, or until `deadline`.
     pub async fn spread_users(self: &Rc<Self>, version: u64, deadline: Instant) {
         let mut backoff = self.retry_backoff();
         loop {
@@ -29,7 +29,7 @@ impl Cluster {
         }
     }
 
-    /// The nodes that answer and do not have these users yet.
+    /// Returns the live peers that have not reported this ACL version yet.
     fn without_users(&self, version: u64) -> Vec<NodeId> {
         let (heard, health) = (self.heard_users.borrow(), self.health.borrow());
         let (now, timeout) = (Instant::now(), self.timing().failure_timeout());
@@ -41,7 +41,7 @@ impl Cluster {
         others
     }
 
-    /// A node has said which users it has.
+    /// Records the ACL version from a peer's ping.
     pub(super) fn hear_users(&self, node: NodeId, version: u64) {
         self.heard_users.borrow_mut().insert(node, version);
     }

@@ -1,10 +1,10 @@
-//! Which revision of the engine's behaviour a shard can use: the newest that all its members know.
+//! Negotiates a shard's engine version: the newest one that all its members support.
 //!
-//! Members say in their pings what they know. One that has not been heard counts for the oldest
-//! there is, so that a node which was away while others were upgraded can still follow the log.
+//! Members report their version in pings. A member that has never reported one is assumed to have
+//! the oldest, so a node that was down during an upgrade can still apply the log.
 //!
-//! The revisions of peers are stored in the metadata and relayed in pings, so a member that is down does
-//! not disable features on a node that has restarted, or has joined, in the meantime.
+//! Peer versions are stored in the metadata and relayed in pings, so a member that is down does not
+//! disable features on a node that has restarted or joined in the meantime.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,27 +14,27 @@ use quoris_topology::{NodeId, Topology};
 
 use super::Cluster;
 
-/// What the first release stamped its entries with, and members that do not say.
+/// The first release's engine version, assumed for members that have not reported one.
 pub(super) const OLDEST: u32 = 1;
 
-/// Metadata key of the revisions heard, a JSON list of `[node ID, revision]` pairs.
+/// Metadata key of the peer versions, a JSON list of `[node ID, version]` pairs.
 const HEARD: &[u8] = b"cluster/versions";
 
-/// What the nodes of the cluster know.
+/// The engine versions of this node and its peers.
 pub(super) struct Versions {
-    /// What this node knows.
+    /// The newest version that this node supports.
     newest: u32,
     heard: RefCell<BTreeMap<NodeId, u32>>,
     agreed: Cell<u32>,
 }
 
 impl Versions {
-    /// Of a node whose engine knows all revisions up to `newest`.
+    /// Creates the state for a node that supports all versions up to `newest`.
     pub(super) fn new(newest: u32) -> Self {
         Self { newest, heard: RefCell::default(), agreed: Cell::new(OLDEST) }
     }
 
-    /// Like [`Versions::new`], with the revisions heard before the last restart.
+    /// Like [`Versions::new`], with the peer versions stored before the last restart.
     pub(super) fn load(newest: u32, meta: &dyn Meta) -> Result<Self, MetaError> {
         let stored: Option<Vec<(NodeId, u32)>> =
             meta.get(HEARD)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -49,17 +49,16 @@ impl Versions {
         meta.put(HEARD, &serde_json::to_vec(&heard).expect("pairs serialize as JSON"))
     }
 
-    /// What this node tells the others.
     pub(super) fn newest(&self) -> u32 {
         self.newest
     }
 
-    /// A node has said what it knows. True if that is news.
+    /// Records a peer's version. Returns whether it changed.
     pub(super) fn hear(&self, node: NodeId, version: u32) -> bool {
         self.heard.borrow_mut().insert(node, version) != Some(version)
     }
 
-    /// Works out anew what all members of this node's shard know.
+    /// Recomputes the minimum version over the members of this node's shard.
     pub(super) fn judge(&self, me: NodeId, topology: &Topology) {
         let heard = self.heard.borrow();
         let shard = topology.node(me).map(|node| node.shard);
@@ -70,17 +69,17 @@ impl Versions {
 }
 
 impl Cluster {
-    /// The newest revision that all members of the shard have said they know.
+    /// Returns the newest engine version that all members of the shard support.
     pub fn engine_version(&self) -> u32 {
         self.versions.agreed.get()
     }
 
-    /// The newest revision that this node knows.
+    /// Returns the newest engine version that this node supports.
     pub fn newest_version(&self) -> u32 {
         self.versions.newest()
     }
 
-    /// The revisions of the other members of this node's shard, as far as they are known.
+    /// Returns the known engine versions of the other members of this node's shard.
     pub(super) fn shard_versions(&self) -> Vec<(NodeId, u32)> {
         let (topology, shard) = (self.topology(), self.formation.shard().id);
         let is_member = |id: NodeId| topology.node(id).is_some_and(|node| node.shard == shard);
@@ -88,7 +87,7 @@ impl Cluster {
         heard.iter().map(|(id, version)| (*id, *version)).filter(|(id, _)| is_member(*id)).collect()
     }
 
-    /// Takes in what a peer knows about members that this node has never heard from.
+    /// Adopts relayed versions, but only for members whose version is still unknown.
     pub(super) fn learn_relayed_versions(&self, versions: Vec<(NodeId, u32)>) {
         for (node, version) in versions {
             if node != self.formation.me() && !self.versions.heard.borrow().contains_key(&node) {
@@ -97,12 +96,12 @@ impl Cluster {
         }
     }
 
-    /// Takes in which revision a node knows.
+    /// Records and persists a peer's engine version.
     pub(super) fn learn_version(&self, node: NodeId, version: u32) {
         if self.versions.hear(node, version) {
             self.versions.judge(self.formation.me(), &self.topology());
             if let Err(error) = self.versions.store(&*self.meta) {
-                tracing::warn!(%error, "failed to store the engine revisions of peers");
+                tracing::warn!(%error, "failed to store the engine versions of peers");
             }
         }
     }
@@ -127,7 +126,7 @@ mod tests {
         for node in [2, 3] {
             assert!(versions.hear(fixture::node(node), NEWEST + 1));
         }
-        assert_eq!(agreed(), NEWEST, "not what this release does not know itself");
+        assert_eq!(agreed(), NEWEST, "capped at this node's own version");
         assert!(versions.hear(fixture::node(3), OLDEST));
         assert_eq!(agreed(), OLDEST);
     }

@@ -1,4 +1,4 @@
-//! Typed access: what the rest of the server reads.
+//! Typed getters for directive values.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use super::secrets::FROM_FILE;
 use super::table::index_of;
 use super::{BufferLimits, Config, KeyspaceEvents, Value};
 
-/// As directives are kept.
+/// [`crate::REQUEST_BYTES_MAX`] in the integer type used for directive values.
 const REQUEST_BYTES_MAX: i64 = crate::REQUEST_BYTES_MAX as i64;
-/// How far `cluster-port` lies above `port` if nobody says otherwise.
+/// Default offset of `cluster-port` from the client port.
 const BUS_PORT_OFFSET: u16 = 10_000;
 
-/// Declares getters: name, result, directive, and how the stored value becomes the result. The place
-/// of the directive is found while compiling.
+/// Declares getters. Each entry gives the method name, the return type, the directive and an
+/// optional conversion. The directive's index is resolved at compile time.
 macro_rules! getters {
     ($($(#[$doc:meta])* $getter:ident -> $type:ty = $read:ident($name:literal) $(=> $map:expr)?;)+) => {
         impl Config {
@@ -39,12 +39,13 @@ macro_rules! getters {
 
 getters! {
     port -> u16 = number("port") => |n| n as u16;
-    /// Addresses as written: `*`, or a leading `-`, may be among them.
+    /// 0 if the admin port is disabled.
     admin_port -> u16 = number("admin-port") => |n| n as u16;
+    /// Addresses as configured, including `*` and the `-` prefix of optional addresses.
     bind -> &[String] = words("bind");
-    /// `None` switches probes off.
+    /// `None` disables keepalive probes.
     tcp_keepalive -> Option<Duration> = number("tcp-keepalive") => seconds;
-    /// `None` lets clients idle for ever.
+    /// `None` if idle clients are never disconnected.
     timeout -> Option<Duration> = number("timeout") => seconds;
     /// `None` for no limit.
     authentication_timeout -> Option<Duration> = number("authentication-timeout") => seconds;
@@ -57,19 +58,19 @@ getters! {
     enable_protected_configs -> Permission =
         number("enable-protected-configs") => Permission::from_index;
 
-    /// 0 for none.
+    /// 0 if TLS is disabled.
     tls_port -> u16 = number("tls-port") => |n| n as u16;
     tls_cert_file -> Option<&Path> = text("tls-cert-file") => path;
     tls_key_file -> Option<&Path> = text("tls-key-file") => path;
     tls_auth_clients -> CertificateDemand =
         number("tls-auth-clients") => CertificateDemand::from_index;
-    /// Whether a certificate says who a client is.
+    /// Whether the common name of a client certificate selects the ACL user.
     tls_auth_clients_user -> bool = number("tls-auth-clients-user") => |n| n == 0;
     tls_ca_cert_file -> Option<&Path> = text("tls-ca-cert-file") => path;
     tls_ca_cert_dir -> Option<&Path> = text("tls-ca-cert-dir") => path;
-    /// Words; none for all.
+    /// Space-separated TLS versions; empty for all supported versions.
     tls_protocols -> &str = text("tls-protocols");
-    /// Names with colons between them.
+    /// Colon-separated cipher suite names.
     tls_ciphersuites -> Option<&str> = text("tls-ciphersuites") => non_empty;
     tls_cluster -> BusEncryption = number("tls-cluster") => BusEncryption::from_index;
     tls_prefer_server_ciphers -> bool = flag("tls-prefer-server-ciphers");
@@ -84,9 +85,9 @@ getters! {
     cluster_require_join -> bool = flag("cluster-require-join");
     cluster_secret_file -> Option<&Path> = text("cluster-secret-file") => path;
     cluster_node_timeout -> Duration = number("cluster-node-timeout") => milliseconds;
-    /// None for never.
+    /// `None` disables periodic verification.
     verify_period -> Option<Duration> = number("verify-period") => seconds;
-    /// None for no limit.
+    /// `None` for no limit.
     migration_max_bytes_per_sec -> Option<u64> =
         number("migration-max-bytes-per-sec") => |n| (n > 0).then_some(n as u64);
     engine_stall_timeout -> Duration = number("engine-stall-timeout") => milliseconds;
@@ -98,9 +99,9 @@ getters! {
     cluster_require_full_coverage -> bool = flag("cluster-require-full-coverage");
     cluster_balance_leaders -> bool = flag("cluster-balance-leaders");
 
-    /// Absolute once a configuration was loaded.
+    /// An absolute path after [`Config::load`].
     dir -> &Path = text("dir") => Path::new;
-    /// The file in `dir` that a new node takes in.
+    /// The RDB file in `dir` that a new node imports.
     dbfilename -> &str = text("dbfilename");
     appendonly -> bool = flag("appendonly");
     appendfilename -> &str = text("appendfilename");
@@ -111,7 +112,7 @@ getters! {
     snapshot_log_bytes -> u64 = number("snapshot-log-bytes") => |n| n as u64;
     rdbcompression -> bool = flag("rdbcompression");
     repl_backlog_size -> u64 = number("repl-backlog-size") => |n| n as u64;
-    /// How long what replicas may have missed is kept once nobody follows.
+    /// How long the replication backlog is kept after the last Redis replica disconnects.
     repl_backlog_ttl -> Duration = number("repl-backlog-ttl") => |n| Duration::from_secs(n as u64);
     repl_timeout -> Duration = number("repl-timeout") => |n| Duration::from_secs(n as u64);
     repl_ping_replica_period -> Duration = number("repl-ping-replica-period") => |n| Duration::from_secs(n as u64);
@@ -125,17 +126,17 @@ getters! {
     maxmemory -> u64 = number("maxmemory") => |n| n as u64;
     maxmemory_samples -> usize = number("maxmemory-samples") => |n| n as usize;
     maxmemory_policy -> MaxMemoryPolicy = number("maxmemory-policy") => MaxMemoryPolicy::from_index;
-    /// Bytes, or a percentage of `maxmemory` below zero; zero for no limit.
+    /// Bytes if positive, a percentage of `maxmemory` if negative, zero for no limit.
     maxmemory_clients -> i64 = number("maxmemory-clients");
     activedefrag -> bool = flag("activedefrag");
     active_defrag_ignore_bytes -> u64 = number("active-defrag-ignore-bytes") => |n| n as u64;
     /// In percent.
     active_defrag_threshold_lower -> u64 = number("active-defrag-threshold-lower") => |n| n as u64;
     maxclients -> usize = number("maxclients") => |n| n as usize;
-    /// Bytes; no more than an entry of the log can hold, whatever is configured.
+    /// Bytes, capped at [`crate::REQUEST_BYTES_MAX`].
     proto_max_bulk_len -> u32 =
         number("proto-max-bulk-len") => |n: i64| n.min(REQUEST_BYTES_MAX) as u32;
-    /// Bytes; no more than an entry of the log can hold, whatever is configured.
+    /// Bytes, capped at [`crate::REQUEST_BYTES_MAX`].
     client_query_buffer_limit -> usize =
         number("client-query-buffer-limit") => |n: i64| n.min(REQUEST_BYTES_MAX) as usize;
     client_output_buffer_limit -> BufferLimits = limits("client-output-buffer-limit");
@@ -147,23 +148,23 @@ getters! {
     logfile -> Option<&Path> = text("logfile") => path;
     log_format -> LogFormat = number("log-format") => LogFormat::from_index;
     otlp_endpoint -> Option<&str> = text("otlp-endpoint") => non_empty;
-    /// Zero for none.
+    /// Zero disables sampling.
     otlp_trace_one_in -> u64 = number("otlp-trace-one-in") => |n| n as u64;
-    /// Microseconds; negative for never.
+    /// Microseconds; negative disables the slow log.
     slowlog_log_slower_than -> i64 = number("slowlog-log-slower-than");
     slowlog_max_len -> usize = number("slowlog-max-len") => |n| n as usize;
-    /// Bytes; negative for never.
+    /// Bytes; negative disables this log.
     commandlog_request_larger_than -> i64 = number("commandlog-request-larger-than");
     commandlog_large_request_max_len -> usize =
         number("commandlog-large-request-max-len") => |n| n as usize;
-    /// Bytes; negative for never.
+    /// Bytes; negative disables this log.
     commandlog_reply_larger_than -> i64 = number("commandlog-reply-larger-than");
     commandlog_large_reply_max_len -> usize =
         number("commandlog-large-reply-max-len") => |n| n as usize;
     acllog_max_len -> usize = number("acllog-max-len") => |n| n as usize;
-    /// Milliseconds; zero for never.
+    /// Milliseconds; zero disables the latency monitor.
     latency_monitor_threshold -> u64 = number("latency-monitor-threshold") => |n| n as u64;
-    /// Zero for never.
+    /// Zero disables `BUSY` replies.
     busy_reply_threshold -> Duration = number("busy-reply-threshold") => milliseconds;
     latency_tracking -> bool = flag("latency-tracking");
     cluster_slot_stats_enabled -> bool = words("cluster-slot-stats-enabled") => |words: &[String]| words != ["no"];
@@ -175,7 +176,7 @@ getters! {
 }
 
 impl Config {
-    /// The port that most clients connect to: `port` or, if there is none, `tls-port`.
+    /// Returns the primary client port: `port`, or `tls-port` if `port` is 0.
     pub fn main_port(&self) -> u16 {
         match self.port() {
             0 => self.tls_port(),
@@ -183,7 +184,7 @@ impl Config {
         }
     }
 
-    /// The port of the bus between nodes: `cluster-port`, or 10000 above the clients'.
+    /// Returns the cluster bus port: `cluster-port`, or by default the client port plus 10000.
     pub fn bus_port(&self) -> u16 {
         const INDEX: usize = index_of("cluster-port");
         match number(&self.values[INDEX]) as u16 {
@@ -192,7 +193,7 @@ impl Config {
         }
     }
 
-    /// The port that clients who come by TLS are told; 0 for none.
+    /// Returns the TLS port advertised to clients, or 0 if there is none.
     pub fn announced_tls_port(&self) -> u16 {
         const INDEX: usize = index_of("cluster-announce-tls-port");
         match number(&self.values[INDEX]) as u16 {
@@ -201,7 +202,7 @@ impl Config {
         }
     }
 
-    /// The port that clients and other nodes are told.
+    /// Returns the client port advertised to clients and other nodes.
     pub fn announced_port(&self) -> u16 {
         const INDEX: usize = index_of("cluster-announce-port");
         match number(&self.values[INDEX]) as u16 {
@@ -210,7 +211,7 @@ impl Config {
         }
     }
 
-    /// The port of the bus that other nodes are told.
+    /// Returns the cluster bus port advertised to other nodes.
     pub fn announced_bus_port(&self) -> u16 {
         const INDEX: usize = index_of("cluster-announce-bus-port");
         match number(&self.values[INDEX]) as u16 {
@@ -234,35 +235,35 @@ impl Config {
 fn flag(value: &Value) -> bool {
     match value {
         Value::Bool(flag) => *flag,
-        other => unreachable!("a flag is kept as a flag, not as {other:?}"),
+        other => unreachable!("expected a boolean value, found {other:?}"),
     }
 }
 
 pub(super) fn number(value: &Value) -> i64 {
     match value {
         Value::Number(number) => *number,
-        other => unreachable!("a number is kept as a number, not as {other:?}"),
+        other => unreachable!("expected a numeric value, found {other:?}"),
     }
 }
 
 fn text(value: &Value) -> &str {
     match value {
         Value::Text(text) => text,
-        other => unreachable!("a text is kept as a text, not as {other:?}"),
+        other => unreachable!("expected a string value, found {other:?}"),
     }
 }
 
 fn words(value: &Value) -> &[String] {
     match value {
         Value::Words(words) => words,
-        other => unreachable!("words are kept as words, not as {other:?}"),
+        other => unreachable!("expected a list value, found {other:?}"),
     }
 }
 
 fn limits(value: &Value) -> BufferLimits {
     match value {
         Value::Limits(limits) => *limits,
-        other => unreachable!("limits are kept as limits, not as {other:?}"),
+        other => unreachable!("expected buffer limits, found {other:?}"),
     }
 }
 

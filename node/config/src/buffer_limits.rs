@@ -1,4 +1,4 @@
-//! `client-output-buffer-limit`: how much a client may leave unread before it is dropped.
+//! `client-output-buffer-limit`: limits on the unsent output of a client.
 
 use std::fmt;
 
@@ -6,39 +6,40 @@ use quoris_resp::parse_i64;
 
 use super::value::{parse_memory, print_memory};
 
-/// A class of clients with limits of its own.
+/// A class of clients that has its own output buffer limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientClass {
-    /// Everybody else.
+    /// Clients that are neither replicas nor subscribers.
     Normal,
-    /// Servers of another kind that follow the node.
+    /// Redis replicas connected through `PSYNC`.
     Replica,
-    /// Subscribers.
+    /// Pub/sub subscribers.
     PubSub,
 }
 
-/// When a client of a class is dropped for what it leaves unread.
+/// The output buffer size at which a client is disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferLimit {
-    /// At once beyond this many bytes; zero for never.
+    /// The client is disconnected as soon as it exceeds this size. Zero disables the limit.
     pub hard_bytes: u64,
-    /// Beyond this many bytes for `soft_seconds` on end; zero for never.
+    /// The client is disconnected after exceeding this size for `soft_seconds`. Zero disables the
+    /// limit.
     pub soft_bytes: u64,
     /// How long the soft limit may be exceeded, in seconds.
     pub soft_seconds: u64,
 }
 
-/// The limits of all classes.
+/// Output buffer limits for all client classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferLimits([BufferLimit; 3]);
 
 impl BufferLimits {
-    /// The limit of a class.
     pub fn of(&self, class: ClientClass) -> BufferLimit {
         self.0[class as usize]
     }
 
-    /// These limits with those classes changed that `words` name, four words each.
+    /// Returns a copy updated from `words`, which holds groups of
+    /// `<class> <hard> <soft> <seconds>`.
     pub(super) fn updated(&self, words: &[&str]) -> Result<BufferLimits, String> {
         let mut limits = *self;
         let (groups, []) = words.as_chunks::<4>() else {
@@ -62,7 +63,7 @@ impl BufferLimits {
         Ok(limits)
     }
 
-    /// The words that set the limit of each class, and whether it is the default.
+    /// Yields, per class, the directive's arguments and whether they equal the default.
     pub(super) fn lines(&self) -> impl Iterator<Item = (String, bool)> {
         let defaults = BufferLimits::default().0;
         let classes = self.0.into_iter().zip(["normal", "replica", "pubsub"]);
@@ -95,7 +96,7 @@ impl Default for BufferLimits {
 
 impl fmt::Display for BufferLimits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The class keeps its old name here, because tools look for it.
+        // As in Redis, the replica class is printed as "slave", which existing tools expect.
         for (index, (limit, class)) in self.0.iter().zip(["normal", "slave", "pubsub"]).enumerate()
         {
             let separator = if index == 0 { "" } else { " " };

@@ -1,11 +1,12 @@
-//! What some directives demand of their texts and words, in Redis's words where Redis refuses too.
+//! Validators for string and list directives. Error texts match Redis where Redis has the same
+//! check.
 
 use quoris_resp::{format_double, parse_double};
 
-/// How many addresses `bind` takes.
+/// Maximum number of `bind` addresses.
 const BIND_ADDRESSES_MAX: usize = 16;
 
-/// A host name: letters, digits, hyphens and dots, fewer than 256.
+/// Accepts a host name of fewer than 256 letters, digits, hyphens and dots.
 pub(super) fn hostname(text: &str) -> Result<(), String> {
     if text.len() >= 256 {
         return Err("Hostnames must be less than 256 characters".into());
@@ -17,37 +18,38 @@ pub(super) fn hostname(text: &str) -> Result<(), String> {
     }
 }
 
-/// `cluster-zone`: a word that goes into replies that are split at blanks and commas.
+/// Validates `cluster-zone`. The value appears in replies delimited by spaces and commas.
 pub(super) fn zone(text: &str) -> Result<(), String> {
     let fits = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
     if text.len() <= 64 && text.bytes().all(fits) {
         Ok(())
     } else {
-        Err("argument must be a word of at most 64 visible ASCII characters".into())
+        Err("argument must be at most 64 printable ASCII characters, without spaces, ',' or '@'".into())
     }
 }
 
-/// `tls-protocols`: versions of TLS, with blanks between them.
+/// Validates `tls-protocols`: a space-separated list of TLS versions.
 pub(super) fn tls_protocols(text: &str) -> Result<(), String> {
     let mut words = text.split_ascii_whitespace();
     match words.find(|word| !["tlsv1.2", "tlsv1.3"].contains(&&*word.to_ascii_lowercase())) {
-        Some(word) => Err(format!("{word:?} is not served: use TLSv1.2, TLSv1.3 or both")),
+        Some(word) => Err(format!("unsupported protocol {word:?}: use TLSv1.2, TLSv1.3 or both")),
         None => Ok(()),
     }
 }
 
-/// `tls-ciphersuites`: the names of those of TLS 1.3, with colons between them.
+/// Validates `tls-ciphersuites`: a colon-separated list of TLS 1.3 cipher suites.
 pub(super) fn tls_ciphersuites(text: &str) -> Result<(), String> {
     const KNOWN: [&str; 3] =
         ["TLS_AES_256_GCM_SHA384", "TLS_AES_128_GCM_SHA256", "TLS_CHACHA20_POLY1305_SHA256"];
     let mut names = text.split(':').filter(|_| !text.is_empty());
     match names.find(|name| !KNOWN.contains(name)) {
-        Some(name) => Err(format!("{name:?} is not known: there are {}", KNOWN.join(", "))),
+        Some(name) => Err(format!("unknown cipher suite {name:?}: expected one of {}", KNOWN.join(", "))),
         None => Ok(()),
     }
 }
 
-/// Something that clients can connect to; it goes into replies that are split at blanks.
+/// Accepts the characters of an IP address or host name. The value appears in space-delimited
+/// replies.
 pub(super) fn address(text: &str) -> Result<(), String> {
     if text.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-%".contains(&b)) {
         Ok(())
@@ -56,7 +58,7 @@ pub(super) fn address(text: &str) -> Result<(), String> {
     }
 }
 
-/// `otlp-endpoint`: a host and perhaps a port, reached by HTTP.
+/// Validates `otlp-endpoint`: an `http://` URL with a host and an optional port.
 pub(super) fn collector(text: &str) -> Result<(), String> {
     let host = text.strip_prefix("http://").map(|rest| rest.split('/').next().unwrap_or_default());
     let is_given = host.is_some_and(|host| {
@@ -66,17 +68,18 @@ pub(super) fn collector(text: &str) -> Result<(), String> {
     if text.is_empty() || is_given && text.bytes().all(|byte| byte.is_ascii_graphic()) {
         Ok(())
     } else {
-        Err("argument must be like http://localhost:4318; a collector nearby can go on by TLS"
+        Err("argument must be a URL like http://localhost:4318; for TLS, forward through a local \
+         collector"
             .into())
     }
 }
 
-/// A directory has a name.
+/// Rejects an empty directory path.
 pub(super) fn directory(text: &str) -> Result<(), String> {
     if text.is_empty() { Err("argument must be the path of a directory".into()) } else { Ok(()) }
 }
 
-/// `dbfilename`: no path.
+/// Validates `dbfilename`: a file name without a directory.
 pub(super) fn file_name(text: &str) -> Result<(), String> {
     if text.is_empty() || text.contains('/') {
         Err("dbfilename can't be a path, just a filename".into())
@@ -85,7 +88,8 @@ pub(super) fn file_name(text: &str) -> Result<(), String> {
     }
 }
 
-/// `bind`: addresses; `-` before one forgives its absence, `*` is every address of a family.
+/// Validates `bind`. A `-` prefix marks an address as optional, and `*` matches all addresses of a
+/// family.
 pub(super) fn bind(words: &[&str]) -> Result<Vec<String>, String> {
     if words.len() > BIND_ADDRESSES_MAX {
         return Err("Too many bind addresses specified.".into());
@@ -93,7 +97,7 @@ pub(super) fn bind(words: &[&str]) -> Result<Vec<String>, String> {
     Ok(owned(words))
 }
 
-/// `save`: pairs of seconds and changes.
+/// Validates `save`: pairs of `<seconds> <changes>`.
 pub(super) fn save(words: &[&str]) -> Result<Vec<String>, String> {
     let numbers: Option<Vec<i64>> = words.iter().map(|word| word.parse().ok()).collect();
     match numbers {
@@ -107,7 +111,7 @@ pub(super) fn save(words: &[&str]) -> Result<Vec<String>, String> {
     }
 }
 
-/// `oom-score-adj-values`: three numbers.
+/// Validates `oom-score-adj-values`: three integers from -2000 to 2000.
 pub(super) fn oom_scores(words: &[&str]) -> Result<Vec<String>, String> {
     if words.len() != 3 {
         return Err("wrong number of arguments".into());
@@ -120,7 +124,7 @@ pub(super) fn oom_scores(words: &[&str]) -> Result<Vec<String>, String> {
     }
 }
 
-/// `latency-tracking-info-percentiles`: numbers from 0 to 100.
+/// Validates `latency-tracking-info-percentiles`: numbers from 0 to 100.
 pub(super) fn percentiles(words: &[&str]) -> Result<Vec<String>, String> {
     words.iter().map(|word| percentile(word)).collect()
 }
@@ -139,7 +143,7 @@ fn percentile(word: &str) -> Result<String, String> {
     }
 }
 
-/// `replicaof`: `no one`, which is no address, or a host and a port.
+/// Validates `replicaof`: either `<host> <port>`, or `no one`, which is stored as an empty list.
 pub(super) fn replica_of(words: &[&str]) -> Result<Vec<String>, String> {
     match words {
         [] => Ok(Vec::new()),

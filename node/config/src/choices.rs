@@ -1,7 +1,7 @@
-//! Directives whose value is one of some words, as types.
+//! Enums for directives that take one of a fixed set of keywords.
 
-/// Declares an enum with the word that stands for each variant. The order of the words is the one
-/// in which Redis lists them when it refuses another.
+/// Declares an enum with one keyword per variant. Keywords are in the order in which Redis lists
+/// them in its error message.
 macro_rules! choices {
     ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
         $(#[$meta])*
@@ -9,11 +9,11 @@ macro_rules! choices {
         pub enum $name { $($(#[$doc])* $variant),+ }
 
         impl $name {
-            /// The words that a configuration may use.
+            /// The accepted keywords, in variant order.
             pub const WORDS: &'static [&'static str] = &[$($word),+];
             const ALL: &'static [$name] = &[$($name::$variant),+];
 
-            /// The word for this choice.
+            /// Returns the keyword for this variant.
             pub fn as_str(self) -> &'static str {
                 Self::WORDS[self as usize]
             }
@@ -26,19 +26,19 @@ macro_rules! choices {
 }
 
 choices! {
-    /// `appendfsync`: what "persisted" means before a write is acknowledged.
+    /// `appendfsync`: when the log is synced to disk.
     AppendFsync {
-        /// Handed to the operating system, synced once per second.
+        /// Writes are acknowledged from the page cache and synced once per second.
         EverySecond = "everysec",
-        /// Synced to the disk.
+        /// Writes are synced before they are acknowledged.
         Always = "always",
-        /// Handed to the operating system.
+        /// Syncing is left to the operating system.
         Never = "no",
     }
 }
 
 choices! {
-    /// `maxmemory-policy`: what is evicted when memory runs out.
+    /// `maxmemory-policy`: which keys are evicted when `maxmemory` is reached.
     MaxMemoryPolicy {
         /// The least recently used keys that have a time to live.
         VolatileLru = "volatile-lru",
@@ -58,51 +58,49 @@ choices! {
         AllKeysRandom = "allkeys-random",
         /// The least recently changed keys.
         AllKeysLrm = "allkeys-lrm",
-        /// Nothing: commands that need memory are refused.
+        /// No keys are evicted. Commands that need more memory are rejected.
         NoEviction = "noeviction",
     }
 }
 
 choices! {
-    /// `enable-debug-command` and its kin: who may use what can hurt.
+    /// Which clients may use a dangerous feature, as in `enable-debug-command`.
     Permission {
-        /// Nobody.
         Nobody = "no",
-        /// Everybody.
         Everybody = "yes",
-        /// Clients on this machine.
+        /// Allowed only for local connections.
         Local = "local",
     }
 }
 
 choices! {
-    /// `tls-auth-clients`: whether clients show a certificate.
+    /// `tls-auth-clients`: whether clients must present a certificate.
     CertificateDemand {
-        /// They are not asked for one.
+        /// No certificate is requested.
         None = "no",
-        /// They must.
+        /// A valid certificate is required.
         Needed = "yes",
-        /// They may. A bad one is refused.
+        /// A certificate is optional, but an invalid one is rejected.
         Optional = "optional",
     }
 }
 
 choices! {
-    /// `tls-cluster`: whether the bus between nodes is encrypted.
+    /// `tls-cluster`: whether the cluster bus is encrypted.
     BusEncryption {
-        /// As the cluster was made.
+        /// Uses the setting that the cluster was created with.
         Inherited = "auto",
-        /// Others are called without.
+        /// Outgoing connections are plaintext. Incoming connections may use either.
         Off = "no",
-        /// Others are called by TLS.
+        /// Outgoing connections use TLS. Incoming connections may use either.
         On = "yes",
-        /// The same, and nobody else is answered.
+        /// All connections use TLS. Incoming plaintext connections are rejected.
         Required = "required",
     }
 }
 
 impl Permission {
-    /// True if a client may, given whether it is on this machine.
+    /// Returns whether a client is allowed. `is_local` is true for a local connection.
     pub fn allows(self, is_local: bool) -> bool {
         match self {
             Permission::Nobody => false,
@@ -113,27 +111,23 @@ impl Permission {
 }
 
 choices! {
-    /// `cluster-preferred-endpoint-type`: how redirections and `CLUSTER SLOTS` name a node.
+    /// `cluster-preferred-endpoint-type`: how redirects and `CLUSTER SLOTS` identify a node.
     EndpointType {
-        /// By its address.
+        /// By IP address.
         Ip = "ip",
-        /// By its host name.
+        /// By host name.
         Hostname = "hostname",
-        /// Not at all: the client asks again at the address that it knows.
+        /// By port only. The client reuses the host that it is connected to.
         Unknown = "unknown-endpoint",
     }
 }
 
 choices! {
-    /// `loglevel`: how much is logged.
+    /// `loglevel`: log verbosity, from most to least verbose.
     LogLevel {
-        /// Everything.
         Debug = "debug",
-        /// Much.
         Verbose = "verbose",
-        /// What an operator wants to know.
         Notice = "notice",
-        /// What an operator has to know.
         Warning = "warning",
         /// No logging.
         Nothing = "nothing",
@@ -141,11 +135,11 @@ choices! {
 }
 
 choices! {
-    /// `log-format`: what a line of the log looks like.
+    /// `log-format`: the format of log lines.
     LogFormat {
-        /// For people.
+        /// Human-readable text.
         Text = "text",
-        /// For machines: one JSON object a line.
+        /// One JSON object per line.
         Json = "json",
     }
 }

@@ -1,137 +1,118 @@
-//! What a directive is: one declaration from which parsing, `CONFIG GET`, `CONFIG SET`,
-//! `CONFIG REWRITE`, `--help` and the reference page are derived.
+//! Directive declarations. Parsing, `CONFIG GET`, `CONFIG SET`, `CONFIG REWRITE`, `--help` and the
+//! reference page are all derived from them.
 
 /// A directive as declared in the table.
 #[derive(Clone, Copy, Debug)]
 pub struct Directive {
-    /// Lower-case name; Redis's, wherever Redis has one.
+    /// Lowercase name, identical to Redis's where Redis has the directive.
     pub name: &'static str,
-    /// An older name that means the same.
+    /// Alternative name, such as a legacy Redis or a Valkey spelling.
     pub alias: Option<&'static str>,
-    /// What its value looks like, and the default.
+    /// Value type and default.
     pub kind: Kind,
-    /// When it may be changed.
     pub when: When,
-    /// What it does here.
+    /// Whether Quoris applies, ignores or rejects the directive.
     pub effect: Effect,
-    /// True for secrets, which logs do not repeat.
+    /// Whether the value is a secret that must not be logged.
     pub sensitive: bool,
-    /// True for what describes one node: where it stands, and how it is reached.
+    /// Whether the value is specific to one node, such as its address, zone or data directory.
     pub is_nodes_own: bool,
-    /// One sentence for people.
+    /// Description for `--help` and the reference page. Ends with a period.
     pub summary: &'static str,
 }
 
-/// The form of a value, with its default.
+/// The type of a directive's value, with its default.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     /// `yes` or `no`.
     Bool {
-        /// Default.
         default: bool,
     },
-    /// A decimal integer in a range.
+    /// A decimal integer in `min..=max`.
     Integer {
-        /// Smallest.
         min: i64,
-        /// Largest.
         max: i64,
-        /// Default.
         default: i64,
     },
-    /// A decimal integer that is moved into a range instead of being refused.
+    /// A decimal integer that is clamped to `min..=max` instead of being rejected.
     Clamped {
-        /// Smallest that is kept.
         min: i64,
-        /// Largest that is kept.
         max: i64,
-        /// Default.
         default: i64,
     },
-    /// Bytes, with an optional unit: `k m g` count in thousands, `kb mb gb` in 1024.
+    /// A size in bytes with an optional unit: `k`, `m`, `g` (powers of 1000) or `kb`, `mb`, `gb`
+    /// (powers of 1024).
     Memory {
-        /// Smallest, in bytes.
         min: i64,
-        /// Largest, in bytes.
         max: i64,
-        /// Default, in bytes.
         default: i64,
     },
-    /// Bytes, or a percentage, which is kept as a negative number.
+    /// A size in bytes, or a percentage, which is stored as a negative number.
     MemoryOrPercent {
-        /// Default, in bytes.
         default: i64,
     },
-    /// An octal number, as for file modes.
+    /// An octal number, such as a file mode.
     Octal {
-        /// Largest.
         max: i64,
-        /// Default.
         default: i64,
     },
-    /// One of some words, kept as an index.
+    /// One of the keywords in `of`, stored as its index.
     Choice {
-        /// The words.
         of: &'static [&'static str],
-        /// Default.
         default: &'static str,
     },
-    /// Some of some words.
+    /// One or more of the keywords in `of`.
     Choices {
-        /// The words.
         of: &'static [&'static str],
-        /// Default.
         default: &'static str,
     },
-    /// Any text that passes the check.
+    /// A string.
     Text {
-        /// Default.
         default: &'static str,
-        /// Refuses a text with the reason.
+        /// Validates the string and returns the error message if it is invalid.
         check: fn(&str) -> Result<(), String>,
     },
-    /// Any number of words that together pass the check.
+    /// A list of arguments.
     Words {
-        /// Default.
         default: &'static [&'static str],
-        /// Refuses the words with the reason, or says how they are kept.
+        /// Validates the arguments and returns their normalized form, or an error message.
         check: fn(&[&str]) -> Result<Vec<String>, String>,
-        /// True if several lines of a file add up.
+        /// Whether repeated lines append to the value instead of replacing it.
         accumulates: bool,
     },
     /// `normal|replica|pubsub <hard> <soft> <soft seconds>`, any number of times.
     BufferLimits,
-    /// Letters that each stand for a class of events, kept as bits.
+    /// Event class letters, stored as a bit set.
     KeyspaceEvents,
 }
 
 impl Kind {
-    /// True if the value is any number of words.
+    /// Returns whether the value may consist of several arguments.
     pub fn takes_many(&self) -> bool {
         matches!(self, Kind::Words { .. } | Kind::Choices { .. } | Kind::BufferLimits)
     }
 }
 
-/// When a directive may be changed.
+/// When a directive can be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// Any time, by `CONFIG SET`.
+    /// At startup or with `CONFIG SET`.
     Running,
-    /// In the file or by a flag only.
+    /// Only at startup.
     Starting,
-    /// By `CONFIG SET` only where `enable-protected-configs` allows it.
+    /// At startup, or with `CONFIG SET` if `enable-protected-configs` allows it.
     Protected,
 }
 
-/// What a directive does in this server.
+/// How Quoris treats a directive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// What its summary says.
+    /// The directive works as its summary describes.
     Applies,
-    /// Nothing: accepted for the sake of files and tools written for Redis. The reason is told when
-    /// somebody asks for anything but the default.
+    /// The directive is accepted for Redis compatibility and has no effect. The reason is logged
+    /// when a non-default value is set.
     Ignored(&'static str),
-    /// Anything but the default is refused, because ignoring it would betray who wrote it.
+    /// A non-default value is rejected with this reason, because ignoring it would be unsafe.
     Refused(&'static str),
 }
 
@@ -209,12 +190,12 @@ impl Directive {
             && !DEPLOYMENT.iter().any(|prefix| self.name.starts_with(prefix))
     }
 
-    /// True if `name` is the directive's name or alias, in either case.
+    /// Returns whether `name` matches the directive's name or alias, ignoring case.
     pub fn is_called(&self, name: &str) -> bool {
         self.names().any(|known| known.eq_ignore_ascii_case(name))
     }
 
-    /// The name and the alias.
+    /// Yields the name, followed by the alias if there is one.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         core::iter::once(self.name).chain(self.alias)
     }

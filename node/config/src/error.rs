@@ -1,10 +1,10 @@
-//! What can be wrong with a configuration.
+//! Configuration errors.
 
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-/// Why a node cannot start with the configuration it was given; one line that says where.
+/// An invalid startup configuration. Displays as one line that includes the location.
 #[derive(Debug)]
 pub struct ConfigError {
     pub(super) place: Place,
@@ -12,22 +12,23 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// An argument that belongs to no flag.
+    /// Returns the error for a command-line argument that does not belong to a flag.
     pub(crate) fn stray(argument: &str) -> Self {
         let problem =
-            format!("'{argument}' is neither a file in front nor a --directive, see --help");
+            format!("unexpected argument '{argument}': expected a configuration file followed by \
+             --directive flags, see --help");
         ConfigError { place: Place::Flags, problem }
     }
 }
 
-/// Where a directive was given.
+/// Where a directive was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// In a file, at a line counted from one; line zero is the file itself.
+    /// A file and a one-based line number. Line 0 refers to the file as a whole.
     File(PathBuf, usize),
-    /// On the command line.
+    /// The command line.
     Flags,
-    /// In this variable of the environment.
+    /// The named environment variable.
     Environment(String),
 }
 
@@ -50,22 +51,20 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Why `CONFIG SET` changed nothing; prints as Redis's reply, code included.
+/// A failed `CONFIG SET`. Displays as the Redis error reply, including its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetError {
     /// No directive has this name.
     Unknown(String),
-    /// The directive cannot have this value, or not now.
+    /// The value is invalid, or the directive cannot be changed at run time.
     Failed {
-        /// The directive.
         name: String,
-        /// Why.
         reason: String,
     },
 }
 
 impl SetError {
-    /// The reply for a directive whose new value is valid but could not be put into effect.
+    /// Returns the error for a directive whose new value was rejected or could not be applied.
     pub fn failed(name: &str, reason: impl Into<String>) -> Self {
         SetError::Failed { name: name.into(), reason: reason.into() }
     }
@@ -87,10 +86,10 @@ impl fmt::Display for SetError {
 
 impl std::error::Error for SetError {}
 
-/// Why `CONFIG REWRITE` failed; prints as Redis's reply, code included.
+/// A failed `CONFIG REWRITE`. Displays as the Redis error reply, including its code.
 #[derive(Debug)]
 pub enum RewriteError {
-    /// The node was started without a file.
+    /// The node was started without a configuration file.
     NoFile,
     /// The file could not be read or replaced.
     Io(io::Error),

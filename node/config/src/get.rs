@@ -1,4 +1,4 @@
-//! `CONFIG GET`: directives by name or by pattern.
+//! `CONFIG GET`: looks up directives by name or glob pattern.
 
 use quoris_resp::glob::{self, Case};
 
@@ -6,8 +6,11 @@ use super::Config;
 use super::table::{self, DIRECTIVES};
 
 impl Config {
-    /// Names and values of the directives that the patterns ask for, each once. An alias is a name
-    /// like any other; a name without a pattern in it is repeated as it was asked for.
+    /// Returns the name and value of each directive that matches one of `patterns`, without
+    /// duplicates.
+    ///
+    /// An alias counts as a separate name. An argument without glob characters is returned with the
+    /// caller's spelling.
     pub fn get<'a>(&self, patterns: impl IntoIterator<Item = &'a str>) -> Vec<(String, String)> {
         let mut found: Vec<(String, String)> = Vec::new();
         let mut add = |name: &str, index: usize| {
@@ -33,7 +36,7 @@ impl Config {
     }
 }
 
-/// Whether a name fits a pattern, in either case.
+/// Case-insensitive glob match.
 pub(super) fn matches(pattern: &str, name: &str) -> bool {
     glob::matches(pattern.as_bytes(), name.as_bytes(), Case::Insensitive)
 }

@@ -1,8 +1,8 @@
-//! Several nodes in one process: what each of them is told.
+//! Derives per-node configurations for a process that runs several nodes.
 //!
-//! They have one file between them. The first node is what the file says, so that a process that
-//! gets more nodes keeps what it has. Those behind it have the next ports, and a directory of their
-//! own within the first one's:
+//! All nodes share one file. The first node uses its values unchanged, so raising `nodes` does not
+//! affect that node's ports or data. Each further node uses the next ports and a subdirectory of
+//! `dir`:
 //!
 //! ```text
 //! nodes 3            port 7000   cluster-port 17000   dir
@@ -18,7 +18,7 @@ use super::error::{ConfigError, Place};
 use super::table::index_of;
 use super::{Config, Value};
 
-/// Directives that say one more for each further node, unless they say 0.
+/// Port directives that are incremented for each further node, unless they are 0.
 const IN_A_ROW: [usize; 6] = [
     index_of("port"),
     index_of("cluster-port"),
@@ -31,10 +31,11 @@ const PORTS: [usize; 2] = [index_of("port"), index_of("tls-port")];
 const DIR: usize = index_of("dir");
 
 impl Config {
-    /// The configurations of all nodes that the process is to run.
+    /// Returns one configuration for each node of the process.
     ///
     /// # Errors
-    /// If there are not enough ports for them.
+    /// Fails if there are several nodes and the client port is 0, or their port ranges overlap or
+    /// exceed 65535.
     pub fn of_nodes(self) -> Result<Vec<Config>, ConfigError> {
         let count = self.nodes();
         if count > 1 {
@@ -48,7 +49,7 @@ impl Config {
         Ok(std::iter::once(self).chain(others).collect())
     }
 
-    /// The ports of all nodes of this process, if there are several.
+    /// Returns the client ports of all nodes in this process, or `None` if it runs a single node.
     pub fn host_ports(&self) -> Option<RangeInclusive<u16>> {
         let first = self.main_port().wrapping_sub(self.place);
         (self.nodes() > 1).then(|| first..=first + (self.nodes() - 1))
@@ -56,12 +57,12 @@ impl Config {
 
     fn check_ports(&self, count: u16) -> Result<(), String> {
         if self.main_port() == 0 {
-            return Err("several nodes need a port that is not 0".into());
+            return Err("running several nodes requires a non-zero port".into());
         }
         let given = IN_A_ROW.map(|index| number(&self.values[index]) as u16);
         let mut given = given.into_iter().chain([self.bus_port()]);
         if let Some(first) = given.find(|first| first.checked_add(count - 1).is_none()) {
-            return Err(format!("there are no {count} ports from {first} on"));
+            return Err(format!("{count} consecutive ports starting at {first} exceed 65535"));
         }
         let taken = [("port", self.port()), ("tls-port", self.tls_port())];
         let taken = taken.into_iter().chain([("cluster-port", self.bus_port())]);
@@ -69,13 +70,13 @@ impl Config {
         for (at, (name, first)) in taken.iter().enumerate() {
             let mut others = taken[..at].iter();
             if let Some((other, _)) = others.find(|(_, other)| other.abs_diff(*first) < count) {
-                return Err(format!("{count} ports from {other} and from {name} on overlap"));
+                return Err(format!("the ranges of {count} ports starting at {other} and {name} overlap"));
             }
         }
         Ok(())
     }
 
-    /// What the node is told that has `place` others before it.
+    /// Returns the configuration of the node at the given zero-based position in the process.
     fn of_node(&self, place: u16) -> Config {
         let mut config = self.clone();
         config.place = place;
@@ -91,13 +92,15 @@ impl Config {
         config
     }
 
-    /// The value of a directive that a file for all nodes of the process should give.
+    /// Returns the value that `CONFIG REWRITE` writes to the shared file, without per-node
+    /// adjustments.
     pub(super) fn value_in_file(&self, index: usize) -> &Value {
         let other = self.in_file.iter().find(|(differing, _)| *differing == index);
         other.map_or(&self.values[index], |(_, value)| value)
     }
 
-    /// Whether this is the port of one of several nodes, which cannot have another by itself.
+    /// Returns whether the directive is a client port in a multi-node process, where one node
+    /// cannot change it alone.
     pub(super) fn has_its_place(&self, index: usize) -> bool {
         PORTS.contains(&index) && self.nodes() > 1
     }

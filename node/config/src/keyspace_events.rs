@@ -1,4 +1,4 @@
-//! `notify-keyspace-events`: which events about keys are published, and on which channels.
+//! `notify-keyspace-events`: which keyspace events are published, and on which channels.
 
 use std::fmt;
 use std::str::FromStr;
@@ -55,7 +55,7 @@ impl KeyspaceEvents {
     pub const EVICTED: Self = Self(1 << 9);
     /// `t`: streams.
     pub const STREAM: Self = Self(1 << 10);
-    /// `m`: keys that were asked for and do not exist.
+    /// `m`: key misses.
     pub const KEY_MISS: Self = Self(1 << 11);
     /// `a`: arrays, a type that Quoris does not have.
     pub const ARRAY: Self = Self(1 << 12);
@@ -68,12 +68,12 @@ impl KeyspaceEvents {
     /// `o`, `c` and the subkey channels `STIV`: accepted, but never published.
     pub const UNPUBLISHED: Self = Self(0b11_1111 << 15);
 
-    /// True if any class of `events` is in the set.
+    /// Returns whether the set contains any class in `events`.
     pub fn contains_any(self, events: KeyspaceEvents) -> bool {
         self.0 & events.0 != 0
     }
 
-    /// True if anything is ever published.
+    /// Returns whether `K` or `E` is set. Without either, nothing is published.
     pub fn is_on(self) -> bool {
         self.contains_any(Self(Self::KEYSPACE.0 | Self::KEYEVENT.0))
     }

@@ -1,21 +1,31 @@
-//! The configuration of a node.
+//! Node configuration: the directives of `quoris.conf`.
 //!
-//! A directive is declared once, in [`table`]: its name, the form of its value, its default, when it
-//! may change, what it does, and a sentence for people. Everything else follows from there:
+//! Each directive is declared once, in [`table`], with its name, value type, default, mutability,
+//! effect and description. The rest is derived from the table:
 //!
-//! - a file in Redis's format and `--directive value …` flags ([`Config::load`]), where a name that
-//!   is not in the table is an error that suggests the nearest one;
-//! - `CONFIG GET` with patterns, `CONFIG SET` of several directives or none of them, `CONFIG
-//!   REWRITE` which keeps the order and the comments of the file, all in Redis's words;
-//! - cheap typed access ([`Config::maxclients`] and its siblings): an index and a match;
-//! - what each node is told where a process runs several ([`Config::of_nodes`]);
-//! - `--help` and `docs/configuration.md` ([`reference`]).
+//! - Loading of a `redis.conf`-style file and of `--directive value` flags ([`Config::load`]). An
+//!   unknown name is an error that suggests the closest match.
+//! - `CONFIG GET` with glob patterns, atomic `CONFIG SET` of several directives, and
+//!   `CONFIG REWRITE`, which preserves the file's order and comments. Errors use Redis's texts.
+//! - Typed getters such as [`Config::maxclients`], which cost one index operation and one match.
+//! - Per-node configurations for a process that runs several nodes ([`Config::into_node_configs`]).
+//! - `--help` and the configuration reference page ([`mod@reference`]).
 //!
-//! Names and forms are Redis's, so that a `redis.conf` can be used as it is. What Redis knows and
-//! this server has no use for is accepted with a notice; what would betray its author if it were
-//! ignored (encryption, a foreign master) is refused.
+//! Names and value syntax match Redis, so an existing `redis.conf` can be reused. A Redis directive
+//! that Quoris does not need is accepted with a notice. A directive that would be unsafe to ignore,
+//! such as `replicaof` or `tls-key-file-pass`, is rejected.
 //!
-//! Invariant: a configuration holds a valid value for every directive at any time.
+//! A [`Config`] always holds a valid value for every directive.
+//!
+//! # Examples
+//!
+//! ```
+//! use quoris_config::Config;
+//!
+//! let config = Config::from_flags(&["--port", "7000", "--maxmemory", "1gb"]).unwrap();
+//! assert_eq!(config.port(), 7000);
+//! assert_eq!(config.maxmemory(), 1 << 30);
+//! ```
 
 mod access;
 mod buffer_limits;
@@ -53,27 +63,29 @@ use table::DIRECTIVES;
 pub use users::{Holder, ToldUser};
 pub use value::Value;
 
-/// The largest request, or transaction, that a client may make, whatever is configured: an entry of
-/// the log has to hold it.
+/// Hard limit on the size of a request or transaction, regardless of configuration. A request must
+/// fit in one Raft log entry.
 pub const REQUEST_BYTES_MAX: usize = (2 << 30) - (32 << 20);
 
 /// The values of all directives of one node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// One for each directive, in the order of [`DIRECTIVES`].
+    /// One value per directive, in the order of [`DIRECTIVES`].
     values: Vec<Value>,
-    /// Which directives a file or a flag gives.
+    /// Per directive: whether a file, flag or environment variable set it.
     given: Vec<bool>,
-    /// Which directives an included file gives: the main file has to overrule those.
+    /// Per directive: whether an included file set it. `CONFIG REWRITE` must override such a
+    /// directive in the main file.
     included: Vec<bool>,
-    /// The file that was read, and that `CONFIG REWRITE` writes.
+    /// The configuration file that was loaded, and that `CONFIG REWRITE` updates.
     file: Option<PathBuf>,
     notices: Vec<String>,
     users: Vec<ToldUser>,
     renamed_commands: Vec<[String; 2]>,
-    /// How many nodes of the same process come before this one.
+    /// Zero-based position of this node within its process.
     place: u16,
-    /// Directives of which this node has a value of its own, with the one in the file: see [`host`].
+    /// For directives whose value is derived per node, the directive's index and the value in the
+    /// shared file. See [`host`].
     in_file: Vec<(usize, Value)>,
 }
 
@@ -94,26 +106,26 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The file that was read at the start.
+    /// Returns the configuration file loaded at startup, if any.
     pub fn file(&self) -> Option<&Path> {
         self.file.as_deref()
     }
 
-    /// What the operator should be told at the start: directives that were set and have no effect.
+    /// Returns the warnings to log at startup, such as directives that were set but have no effect.
     pub fn notices(&self) -> &[String] {
         &self.notices
     }
 
-    /// The value of a directive, if a file or a flag gave it.
+    /// Returns the formatted value of a directive if it was set explicitly at startup.
     pub fn given(&self, name: &str) -> Option<String> {
         table::find(name).filter(|index| self.given[*index]).and_then(|_| self.print(name))
     }
 
-    /// Takes over what a directive is for all nodes of the shard, whatever this one was told. False
-    /// if it is that already.
+    /// Overrides the local value of a directive with the shard's replicated value. Returns `true`
+    /// if the value changed.
     ///
     /// # Panics
-    /// If there is no such directive or the value is none for it.
+    /// Panics if the directive does not exist or the value is invalid for it.
     pub fn follow(&mut self, name: &str, value: &str) -> bool {
         let index = table::find(name).expect("a replicated setting is a directive");
         let value = DIRECTIVES[index].parse(&[value], &self.values[index]);
@@ -123,7 +135,7 @@ impl Config {
         is_news
     }
 
-    /// The value of a directive as `CONFIG GET` prints it; `None` for an unknown name.
+    /// Formats the value of a directive as `CONFIG GET` does. Returns `None` for an unknown name.
     pub fn print(&self, name: &str) -> Option<String> {
         table::find(name).map(|index| DIRECTIVES[index].print(&self.values[index]))
     }

@@ -1,9 +1,12 @@
-//! Reads the configuration file, the environment and the flags.
+//! Loads the configuration from a file, environment variables and command-line flags.
 //!
-//! A file has one directive a line, a name and words, quoted as in `redis-cli`; lines that begin
-//! with `#` are comments. `include` reads another file in its place, or several by a pattern in the
-//! last part of its path. What comes later wins, and flags win over files; only `save` lines add up,
-//! and `client-output-buffer-limit` lines change the classes that they name.
+//! A file has one directive per line: a name and arguments, quoted as in `redis-cli`. Lines that
+//! start with `#` are comments. `include` reads another file at that position and accepts a glob
+//! pattern in the last path component.
+//!
+//! Later lines override earlier ones, and flags override files. There are two exceptions: `save`
+//! lines accumulate, and a `client-output-buffer-limit` line changes only the classes that it
+//! names.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,28 +18,29 @@ use super::error::{ConfigError, Place};
 use super::table::{self, DIRECTIVES};
 use super::{Config, Value, get, secrets, suggest};
 
-/// How deep files may include each other.
+/// Maximum nesting depth of `include`.
 const INCLUDE_DEPTH_MAX: usize = 16;
 
-/// What the names of variables begin with that give directives. Not `QUORIS_` alone: the tool has
-/// variables of its own, and Kubernetes makes `QUORIS_PORT` and more for a service of that name.
+/// Prefix of the environment variables that set directives. Plain `QUORIS_` would clash with the
+/// variables of `cluster-cli`, and with `QUORIS_PORT` and others that Kubernetes defines for a
+/// service named `quoris`.
 const VARIABLE_PREFIX: &str = "QUORIS_CONF_";
 
-/// A directive on the command line, `--name word …`, or in the environment.
+/// A directive from the command line (`--name arg ...`) or from an environment variable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flag {
     /// The name, without the dashes.
     pub name: String,
-    /// What follows it.
     pub words: Vec<String>,
     pub(super) place: Place,
 }
 
 impl Config {
-    /// Reads `file`, if there is one, and applies `flags` on top.
+    /// Loads `file`, if given, and then applies `flags`.
     ///
     /// # Errors
-    /// [`ConfigError`], one line that names the place, the directive and what to do.
+    /// Fails if a file cannot be read or a directive is unknown or invalid. The [`ConfigError`]
+    /// includes the location.
     pub fn load(file: Option<&Path>, flags: &[Flag]) -> Result<Config, ConfigError> {
         let mut loader = Loader::new();
         if let Some(file) = file {
@@ -53,20 +57,22 @@ impl Config {
         loader.finish()
     }
 
-    /// A configuration from flags alone, as on a command line: `["--port", "7000"]`.
+    /// Builds a configuration from command-line arguments such as `["--port", "7000"]`.
     ///
     /// # Errors
-    /// As [`Config::load`].
+    /// See [`Config::load`].
     pub fn from_flags(arguments: &[&str]) -> Result<Config, ConfigError> {
         Config::load(None, &flags(arguments.iter().copied())?)
     }
 }
 
-/// Groups arguments into flags. Two dashes begin a flag, unless the flag before is still without a
-/// value: a password may begin with anything.
+/// Groups command-line arguments into flags.
+///
+/// An argument that starts with `--` begins a new flag unless the previous flag has no value yet,
+/// so a password may start with `--`.
 ///
 /// # Errors
-/// If an argument belongs to no flag.
+/// Fails if the first argument is not a flag.
 pub fn flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<Flag>, ConfigError> {
     let mut flags: Vec<Flag> = Vec::new();
     for argument in arguments {
@@ -84,11 +90,14 @@ pub fn flags<'a>(arguments: impl Iterator<Item = &'a str>) -> Result<Vec<Flag>, 
     Ok(flags)
 }
 
-/// The directives among variables: `QUORIS_CONF_MAXMEMORY_POLICY` is `maxmemory-policy`. A value is taken
-/// as it is, unless the directive has several words.
+/// Converts `QUORIS_CONF_*` environment variables to flags. For example,
+/// `QUORIS_CONF_MAXMEMORY_POLICY` sets `maxmemory-policy`.
+///
+/// The value is used verbatim unless the directive takes several arguments, in which case it is
+/// split like a line of the file.
 ///
 /// # Errors
-/// If a quote among several words is not closed.
+/// Fails if a multi-argument value has unbalanced quotes.
 pub fn flags_of_environment(variables: &[(String, String)]) -> Result<Vec<Flag>, ConfigError> {
     let mut flags = Vec::new();
     for (variable, value) in variables {
@@ -106,9 +115,10 @@ pub fn flags_of_environment(variables: &[(String, String)]) -> Result<Vec<Flag>,
 
 struct Loader {
     config: Config,
-    /// Directives that were given in this source, for those whose lines add up.
+    /// Per directive: whether the current source (files or flags) has set it. Accumulating
+    /// directives append only within one source.
     begun: Vec<bool>,
-    /// Where each directive was last given.
+    /// Where each directive was last set.
     places: Vec<Option<Place>>,
 }
 
@@ -124,7 +134,7 @@ impl Loader {
     fn read_file(&mut self, path: &Path, depth: usize) -> Result<(), ConfigError> {
         let at = |line| Place::File(path.to_path_buf(), line);
         if depth > INCLUDE_DEPTH_MAX {
-            return fail(at(0), "files include each other too deeply");
+            return fail(at(0), "includes are nested too deeply");
         }
         let text = fs::read_to_string(path)
             .or_else(|error| fail(at(0), format!("cannot read the configuration: {error}")))?;
@@ -156,13 +166,13 @@ impl Loader {
         if !pattern.contains(['*', '?', '[']) {
             return self.read_file(Path::new(pattern), depth + 1);
         }
-        // No match is no error, so that a directory of fragments may be empty.
+        // A pattern without matches is not an error, so a `conf.d` directory may be empty.
         matching_files(Path::new(pattern))
             .iter()
             .try_for_each(|path| self.read_file(path, depth + 1))
     }
 
-    /// Sets one directive; returns its place in the table.
+    /// Sets one directive and returns its index in the table.
     fn directive(
         &mut self,
         name: &str,
@@ -185,7 +195,7 @@ impl Loader {
         };
         let value = value.or_else(|problem| {
             let comment = words.iter().skip(1).any(|word| word.starts_with('#'));
-            let hint = if comment { "; a comment needs a line of its own" } else { "" };
+            let hint = if comment { "; comments must be on their own line" } else { "" };
             fail(place.clone(), format!("{}: {problem}{hint}", directive.name))
         })?;
         self.config.values[index] = value;
@@ -233,7 +243,8 @@ impl Loader {
     }
 }
 
-/// Splits a line of a file into words; `None` if a quote is not closed or a word is not UTF-8.
+/// Splits a line into arguments. Returns `None` if a quote is unbalanced or an argument is not
+/// UTF-8.
 pub(super) fn words(line: &str) -> Option<Vec<String>> {
     let (mut spans, mut bytes) = (Vec::new(), Vec::new());
     split_words(line.as_bytes(), &mut spans, &mut bytes).ok()?;
@@ -242,17 +253,17 @@ pub(super) fn words(line: &str) -> Option<Vec<String>> {
 
 fn unknown(name: &str) -> String {
     let why = match name.to_ascii_lowercase().as_str() {
-        "loadmodule" => "there are no modules",
-        "sentinel" => "leaders are elected without sentinels",
+        "loadmodule" => "Quoris has no module API",
+        "sentinel" => "shards elect their leaders with Raft",
         _ => match suggest::nearest(name) {
             Some(known) => return format!("unknown directive '{name}', did you mean '{known}'?"),
-            None => return format!("unknown directive '{name}', see --help for those there are"),
+            None => return format!("unknown directive '{name}', see --help for the list of directives"),
         },
     };
     format!("{name} is not supported: {why}")
 }
 
-/// The files whose names match the last part of `pattern`, in order.
+/// Returns the files that match the last component of `pattern`, sorted by name.
 fn matching_files(pattern: &Path) -> Vec<PathBuf> {
     let directory = match pattern.parent() {
         Some(parent) if parent != Path::new("") => parent,
@@ -272,7 +283,7 @@ fn matching_files(pattern: &Path) -> Vec<PathBuf> {
 
 fn absolute(path: &Path) -> Result<PathBuf, ConfigError> {
     std::path::absolute(path)
-        .or_else(|error| fail(Place::File(path.into(), 0), format!("no absolute path: {error}")))
+        .or_else(|error| fail(Place::File(path.into(), 0), format!("cannot resolve absolute path: {error}")))
 }
 
 pub(super) fn fail<T>(place: Place, problem: impl Into<String>) -> Result<T, ConfigError> {

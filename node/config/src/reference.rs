@@ -1,4 +1,5 @@
-//! Text for people, derived from the table: `--help`, and the page `docs/configuration.md`.
+//! Generates `--help`, the sample `quoris.conf` and the configuration reference page from the
+//! directive table.
 
 use std::fmt::Write as _;
 
@@ -10,43 +11,46 @@ use super::value::print_memory;
 const INTRODUCTION: &str = "\
 # Configuration
 
-A node reads `quoris.conf` (any name will do), then its environment, then its command line; the last
-word counts. The variable for a directive is its name in capitals behind `QUORIS_CONF_`:
+A node reads its configuration file (usually `quoris.conf`), then environment variables, then
+command-line flags. Later sources override earlier ones. The environment variable for a directive is
+`QUORIS_CONF_` followed by its name in uppercase, with underscores instead of hyphens:
 
     QUORIS_CONF_MAXMEMORY_POLICY=allkeys-lru quoris-node quoris.conf --port 7000 --dir /var/lib/quoris
 
-A file has one directive a line, as in Redis: a name, then words, quoted where they hold blanks. A
-line that begins with `#` is a comment. `include other.conf` reads another file in that place, and
-`include conf.d/*.conf` all that match. Bytes take the units `kb mb gb` (of 1024) and `k m g` (of
-1000). A later line wins over an earlier one; a directive that does not exist is an error.
+The file uses the `redis.conf` format: one directive per line, followed by its arguments. Quote
+arguments that contain spaces. Lines that start with `#` are comments. `include other.conf` reads
+another file at that position, and `include conf.d/*.conf` reads all matching files. Sizes accept the
+units `kb`, `mb`, `gb` (powers of 1024) and `k`, `m`, `g` (powers of 1000). A later line overrides an
+earlier one. An unknown directive is an error.
 
-`CONFIG SET` changes what the tables below mark as *running*; `CONFIG REWRITE` puts the present
-values into the file and keeps its order and comments.
+Directives marked *running* can be changed at run time with `CONFIG SET`. Those marked *starting*
+require a restart. `CONFIG REWRITE` saves the current values to the file, preserving its order and
+comments.
 
-`user name rule …` adds a user, with the rules of `ACL SETUSER`: see [users](security.md#users).
-`role name rule …` adds a [role](security.md#roles), and `rename-command old new` gives a command
-[another name](security.md#commands-under-other-names).
+`user name rule …` defines an ACL user with the rule syntax of `ACL SETUSER`; see [users](security.md#users).
+`role name rule …` defines a [role](security.md#roles), and `rename-command old new`
+[renames a command](security.md#commands-under-other-names).
 
-This page is made from the declarations in `node/config/src/table`.
+This page is generated from the declarations in `node/config/src/table`.
 ";
 
 const SAMPLE_INTRODUCTION: &str = "\
-# What a Quoris node is told. Names and meanings are those of Redis wherever it has one.
+# Quoris node configuration. Directives that also exist in Redis have the same names and meanings.
 #
-# Every directive that has an effect is here with its default, behind a #. To change one, take that
-# away. What is given on the command line wins; CONFIG REWRITE appends to this file.
+# Every directive that has an effect is listed with its default value, commented out. Uncomment a line
+# to change it. Command-line flags override this file. CONFIG REWRITE appends to it.
 ";
 
-/// Longer lines of comments are broken.
+/// Column at which comments in the sample file wrap.
 const SAMPLE_WIDTH: usize = 100;
 
-/// The reference page, in Markdown.
+/// Returns the configuration reference page as Markdown.
 pub fn markdown() -> String {
     let mut page = String::from(INTRODUCTION);
     for group in GROUPS {
         let Group { title, introduction, .. } = group;
         let _ = write!(page, "\n## {title}\n\n{introduction}\n\n");
-        page.push_str("| directive | value | default | may change | what it does |\n");
+        page.push_str("| Directive | Value | Default | Can be set while | Description |\n");
         page.push_str("|---|---|---|---|---|\n");
         for directive in group.directives {
             let cells = cells(directive).map(|cell| cell.replace('|', "\\|"));
@@ -56,7 +60,7 @@ pub fn markdown() -> String {
     page
 }
 
-/// A file with every directive that has an effect, none of them in force.
+/// Returns a sample file that lists every effective directive, commented out.
 pub fn sample() -> String {
     let mut text = String::from(SAMPLE_INTRODUCTION);
     for group in GROUPS {
@@ -89,8 +93,8 @@ fn comment(text: &mut String, words: &str) {
     text.push('\n');
 }
 
-/// What is told of a directive, in Markdown: its names, what its value looks like, the default, when it
-/// may change, and what it does.
+/// Returns a directive's row in the reference table as Markdown: names, value syntax, default,
+/// mutability and description.
 pub fn cells(directive: &Directive) -> [String; 5] {
     [
         names(directive),
@@ -101,12 +105,12 @@ pub fn cells(directive: &Directive) -> [String; 5] {
     ]
 }
 
-/// What `--help` prints.
+/// Returns the `--help` text.
 pub fn help() -> String {
     let mut text = String::from(
         "usage: quoris-node [quoris.conf] [--directive value ...]\n       \
          quoris-node --version | --help\n\n\
-         Every directive of the file can be given on the command line, where it wins:\n",
+         Any directive can be passed as a flag. Flags override the configuration file.\n",
     );
     for group in GROUPS {
         let applies = |directive: &&Directive| directive.effect == Effect::Applies;
@@ -122,7 +126,7 @@ pub fn help() -> String {
             let _ = writeln!(text, "      {summary} Default: {default}.");
         }
     }
-    text.push_str("\nOther directives of Redis are accepted without effect.\n");
+    text.push_str("\nOther Redis directives are ignored or rejected; see the configuration reference.\n");
     text
 }
 
@@ -133,7 +137,7 @@ fn names(directive: &Directive) -> String {
     }
 }
 
-/// The form of a value, in words.
+/// Describes the syntax of a value.
 fn form(kind: &Kind) -> String {
     match *kind {
         Kind::Bool { .. } => "yes|no".into(),
@@ -143,15 +147,15 @@ fn form(kind: &Kind) -> String {
         Kind::MemoryOrPercent { .. } => "bytes or percent".into(),
         Kind::Octal { .. } => "octal number".into(),
         Kind::Choice { of, .. } | Kind::Choices { of, .. } => of.join("|"),
-        Kind::Text { .. } => "text".into(),
-        Kind::Words { .. } => "words".into(),
+        Kind::Text { .. } => "string".into(),
+        Kind::Words { .. } => "list".into(),
         Kind::BufferLimits => "class hard soft seconds".into(),
         Kind::KeyspaceEvents => "letters".into(),
     }
 }
 
 fn range(min: i64, max: i64) -> String {
-    // The ends of the integer types mean "any".
+    // The limits of the integer types mean that the range is unbounded.
     let open = max == i64::MAX || max == i64::from(i32::MAX) || max == i64::from(u32::MAX);
     match (open, min) {
         (true, ..=-2_147_483_648) => "integer".into(),
@@ -180,8 +184,8 @@ fn when(when: When) -> &'static str {
 fn summary(directive: &Directive) -> String {
     match directive.effect {
         Effect::Applies => directive.summary.into(),
-        Effect::Ignored(why) => format!("{} No effect: {why}.", directive.summary),
-        Effect::Refused(why) => format!("{} Refused: {why}.", directive.summary),
+        Effect::Ignored(why) => format!("{} Ignored: {why}.", directive.summary),
+        Effect::Refused(why) => format!("{} Non-default values are rejected: {why}.", directive.summary),
     }
 }
 
@@ -189,7 +193,8 @@ fn summary(directive: &Directive) -> String {
 mod tests {
     use crate::Config;
 
-    /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-config reference` brings the files up to date.
+    /// Compares a generated file with the checked-in copy. To update the copy, run
+    /// `UPDATE_GOLDENFILES=1 cargo test -p quoris-config reference`.
     fn check(name: &str, made: &str) {
         let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
@@ -212,9 +217,9 @@ mod tests {
         let told: Vec<_> =
             told.filter(|line| !line.is_empty() && !line.starts_with([' ', '#'])).collect();
         let file = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-        std::fs::write(&file, told.join("\n")).expect("it takes a text");
+        std::fs::write(&file, told.join("\n")).expect("the file is writable");
         let config = Config::load(Some(file.path()), &[]).expect("defaults are valid");
-        let plain = Config::from_flags(&[]).expect("nothing is valid");
+        let plain = Config::from_flags(&[]).expect("an empty flag list is valid");
         for name in told.iter().filter_map(|line| line.split(' ').next()) {
             assert_eq!(config.print(name), plain.print(name), "{name}");
         }

@@ -1,42 +1,42 @@
-//! `CONFIG SET`: several directives, or none of them.
+//! `CONFIG SET`: changes several directives atomically.
 
 use super::directive::{Effect, When};
 use super::error::SetError;
 use super::table::{self, DIRECTIVES};
 use super::{Config, Directive, Value};
 
-/// What a successful `CONFIG SET` changed: what there is to put into effect, and to undo if that
-/// fails.
+/// The result of a successful `CONFIG SET`. The caller applies the changes, and passes this to
+/// [`Config::undo`] if that fails.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// The directives that have another value now.
+    /// The directives whose values changed.
     pub changed: Vec<Changed>,
-    /// Directives that were set and have no effect, to be logged.
+    /// Warnings to log, such as directives that were set but have no effect.
     pub notices: Vec<String>,
 }
 
-/// A directive with another value than before.
+/// A directive whose value changed, with its previous value.
 #[derive(Clone, Debug)]
 pub struct Changed {
-    /// The directive.
     pub directive: &'static Directive,
     index: usize,
     before: Value,
 }
 
 impl Change {
-    /// True if the directive of this name has another value now.
+    /// Returns whether the named directive changed.
     pub fn includes(&self, name: &str) -> bool {
         self.changed.iter().any(|changed| changed.directive.name == name)
     }
 }
 
 impl Config {
-    /// Sets directives: all of them, or with an error none. `is_local` tells whether the client is
-    /// on this machine, which may allow it more.
+    /// Sets all of the given directives, or none on error. `is_local` is true for a local
+    /// connection, which `enable-protected-configs` may allow to set protected directives.
     ///
     /// # Errors
-    /// [`SetError`], which prints as Redis's reply.
+    /// Returns a [`SetError`] if a directive is unknown, repeated or not settable, or if its value
+    /// is invalid.
     pub fn set(&mut self, pairs: &[(&[u8], &[u8])], is_local: bool) -> Result<Change, SetError> {
         let indexes = self.settable(pairs, is_local)?;
         let mut change = Change { changed: Vec::new(), notices: Vec::new() };
@@ -67,14 +67,14 @@ impl Config {
         })
     }
 
-    /// Takes a change back that could not be put into effect.
+    /// Restores the previous values after a change could not be applied.
     pub fn undo(&mut self, change: Change) {
         for changed in change.changed {
             self.values[changed.index] = changed.before;
         }
     }
 
-    /// The places of the directives, if all of them exist and may be set.
+    /// Checks that every directive exists and can be set, and returns their table indexes.
     fn settable(&self, pairs: &[(&[u8], &[u8])], is_local: bool) -> Result<Vec<usize>, SetError> {
         let mut indexes = Vec::with_capacity(pairs.len());
         for (name, _) in pairs {
@@ -87,7 +87,8 @@ impl Config {
                 }
                 _ if indexes.contains(&index) => "duplicate parameter",
                 _ if self.has_its_place(index) => {
-                    "the nodes of this process have ports in a row: change it in the file"
+                    "the nodes of this process use consecutive ports: change the port in the \
+                     configuration file"
                 }
                 _ => {
                     indexes.push(index);
@@ -117,7 +118,7 @@ impl Config {
     }
 }
 
-/// The directive's own spelling of the name that a client used for it.
+/// Returns the table's spelling of the name or alias that the client used.
 fn name_as_kept(index: usize, name: &[u8]) -> String {
     let known = |kept: &&str| kept.as_bytes().eq_ignore_ascii_case(name);
     DIRECTIVES[index].names().find(known).unwrap_or(DIRECTIVES[index].name).into()

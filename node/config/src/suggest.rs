@@ -1,8 +1,8 @@
-//! Finds the name that somebody probably meant.
+//! "Did you mean" suggestions for misspelled directive names.
 
 use super::table::DIRECTIVES;
 
-/// The known name nearest to a misspelt one, if it is near enough to be worth mentioning.
+/// Returns the directive name closest to `name`, if it is within a small edit distance.
 pub fn nearest(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let tolerance = (name.len() / 4).clamp(1, 4);
@@ -15,7 +15,8 @@ pub fn nearest(name: &str) -> Option<&'static str> {
         .map(|(_, known)| known)
 }
 
-/// How many insertions, deletions, replacements and swaps of neighbours lead from `a` to `b`.
+/// Returns the edit distance from `a` to `b`, counting insertions, deletions, substitutions and
+/// adjacent transpositions.
 fn distance(a: &[u8], b: &[u8]) -> usize {
     let mut before = vec![0; b.len() + 1];
     let mut previous: Vec<usize> = (0..=b.len()).collect();

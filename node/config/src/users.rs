@@ -1,5 +1,5 @@
-//! Lines that are no directives, and that `CONFIG GET` does not show: `user` and `role` say who may do
-//! what, `rename-command` under which name. What rules and names mean is for others to say.
+//! The `user`, `role` and `rename-command` lines. They are not directives, and `CONFIG GET` does
+//! not show them. This crate stores them without interpreting ACL rules or command names.
 
 use std::io;
 
@@ -8,26 +8,25 @@ use super::load::fail;
 use super::rewrite::{quoted, replace_file};
 use super::{Config, ConfigError};
 
-/// The word in front of a line that gives a command another name.
 pub(super) const RENAME: &str = "rename-command";
 
-/// Whom a line gives rights to.
+/// Whether an ACL line defines a user or a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// Somebody who may connect.
+    /// An account that clients authenticate as.
     User,
-    /// All users who have this role.
+    /// A set of permissions that can be granted to users.
     Role,
 }
 
 impl Holder {
-    /// The one that a line begins with.
+    /// Parses the first argument of a line, ignoring case.
     pub fn named(word: &[u8]) -> Option<Holder> {
         let is_named = |holder: &Holder| word.eq_ignore_ascii_case(holder.word().as_bytes());
         [Holder::User, Holder::Role].into_iter().find(is_named)
     }
 
-    /// What its lines begin with.
+    /// Returns the keyword that starts a line of this kind.
     pub fn word(self) -> &'static str {
         match self {
             Holder::User => "user",
@@ -36,43 +35,42 @@ impl Holder {
     }
 }
 
-/// A user or a role that a node was told of.
+/// A user or role defined in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ToldUser {
-    /// Which of the two.
     pub holder: Holder,
-    /// Its name.
     pub name: String,
-    /// Its rules, in order.
+    /// ACL rules, in the order in which they apply.
     pub rules: Vec<String>,
 }
 
 impl Config {
-    /// The users and roles that lines of a file or flags describe.
+    /// Returns the users and roles defined by the file and flags.
     pub fn users(&self) -> &[ToldUser] {
         &self.users
     }
 
-    /// Replaces them, so that `CONFIG REWRITE` writes those that are in force.
+    /// Replaces the users and roles, so that `CONFIG REWRITE` saves the current ones.
     pub fn tell_users(&mut self, users: Vec<ToldUser>) {
         self.users = users;
     }
 
-    /// Writes `aclfile` anew: the new one replaces the old one at once or not at all.
+    /// Atomically replaces the contents of `aclfile`.
     ///
     /// # Errors
-    /// If there is none, or it cannot be written.
+    /// Returns `NotFound` if `aclfile` is not set, or the I/O error if the file cannot be written.
     pub fn write_aclfile(&self, content: &[u8]) -> io::Result<()> {
         let path = self.aclfile().ok_or(io::ErrorKind::NotFound)?;
         replace_file(path, self.place, content)
     }
 
-    /// Commands with their new names, in the order of the lines; an empty one takes the command away.
+    /// Returns the `[old, new]` pairs of `rename-command`, in file order. An empty new name
+    /// disables the command.
     pub fn renamed_commands(&self) -> &[[String; 2]] {
         &self.renamed_commands
     }
 
-    /// Takes a line if it is one of these kinds, and says whether it is.
+    /// Records a `user`, `role` or `rename-command` line. Returns `false` for any other line.
     pub(super) fn add_line(
         &mut self,
         kind: &str,
@@ -98,7 +96,7 @@ impl Config {
         Ok(true)
     }
 
-    /// The lines that describe the users.
+    /// Formats the users and roles as configuration file lines.
     pub(super) fn user_lines(&self) -> impl Iterator<Item = String> {
         self.users.iter().map(|user| {
             let words = std::iter::once(&user.name).chain(&user.rules);

@@ -1,4 +1,4 @@
-//! Values: read from words, with Redis's words for what is wrong with them, and printed again.
+//! Parsing and formatting of directive values. Error texts match Redis.
 
 use quoris_resp::parse_i64;
 
@@ -6,23 +6,20 @@ use super::buffer_limits::BufferLimits;
 use super::directive::{Directive, Effect, Kind};
 use super::keyspace_events::KeyspaceEvents;
 
-/// The value of a directive; which form it has follows from the directive's kind.
+/// The value of a directive. The variant is determined by the directive's [`Kind`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A flag.
     Bool(bool),
     /// An integer, bytes, a percentage (negative), event bits, or the index of a choice.
     Number(i64),
-    /// A text.
     Text(String),
-    /// Words.
+    /// A list of arguments.
     Words(Vec<String>),
     /// The limits of the three client classes.
     Limits(BufferLimits),
 }
 
 impl Directive {
-    /// The value that is in force when nobody asks for another.
     pub fn default_value(&self) -> Value {
         match self.kind {
             Kind::Bool { default } => Value::Bool(default),
@@ -42,10 +39,12 @@ impl Directive {
         }
     }
 
-    /// Reads a value. `current` is what it replaces, or for some kinds what it adds to.
+    /// Parses a value. `current` is the previous value, which `client-output-buffer-limit` updates
+    /// only in part.
     ///
     /// # Errors
-    /// What is wrong, in Redis's words.
+    /// Returns the error message for an invalid value, or for a non-default value of a rejected
+    /// directive.
     pub fn parse(&self, words: &[&str], current: &Value) -> Result<Value, String> {
         let value = if self.kind.takes_many() {
             let mut words: Vec<&str> = words.iter().flat_map(|word| word.split(' ')).collect();
@@ -63,7 +62,7 @@ impl Directive {
         }
     }
 
-    /// Prints a value as `CONFIG GET` does.
+    /// Formats a value as `CONFIG GET` does.
     pub fn print(&self, value: &Value) -> String {
         match (&self.kind, value) {
             (_, Value::Bool(flag)) => if *flag { "yes" } else { "no" }.into(),
@@ -106,7 +105,7 @@ fn parse_one(kind: &Kind, word: &str) -> Result<Value, String> {
         }
         Kind::KeyspaceEvents => Ok(Value::Number(word.parse::<KeyspaceEvents>()?.bits())),
         Kind::Choices { .. } | Kind::Words { .. } | Kind::BufferLimits => {
-            unreachable!("these kinds take many words")
+            unreachable!("multi-argument kinds are handled by parse_many")
         }
     }
 }
@@ -127,11 +126,11 @@ fn parse_many(kind: &Kind, words: &[&str], current: &Value) -> Result<Value, Str
         Kind::Words { check, .. } => check(words).map(Value::Words),
         Kind::BufferLimits => {
             let Value::Limits(limits) = current else {
-                unreachable!("a directive keeps its kind of value")
+                unreachable!("the current value matches the directive's kind")
             };
             limits.updated(words).map(Value::Limits)
         }
-        _ => unreachable!("the other kinds take one word"),
+        _ => unreachable!("single-argument kinds are handled by parse_one"),
     }
 }
 
@@ -157,7 +156,7 @@ fn in_range(number: i64, min: i64, max: i64) -> Result<i64, String> {
     }
 }
 
-/// Reads bytes with an optional unit; `None` if it is anything else, or more than 63 bits count.
+/// Parses a size with an optional unit. Returns `None` if it is malformed or overflows an `i64`.
 pub(super) fn parse_memory(word: &str) -> Option<i64> {
     let digits = word.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = word.split_at(digits);
@@ -174,7 +173,7 @@ pub(super) fn parse_memory(word: &str) -> Option<i64> {
     number.parse::<i64>().ok()?.checked_mul(factor)
 }
 
-/// Writes bytes with the largest unit that divides them, as `CONFIG REWRITE` does.
+/// Formats a size with the largest unit that divides it, as `CONFIG REWRITE` does.
 pub(super) fn print_memory(bytes: i64) -> String {
     let units = [(1 << 30, "gb"), (1 << 20, "mb"), (1 << 10, "kb")];
     match units.iter().find(|(size, _)| bytes > 0 && bytes % size == 0) {

@@ -1,14 +1,12 @@
-//! A copy of a group's log for those who want to go back to a moment of the past.
+//! Archives a group's log for point-in-time recovery.
 //!
-//! Every member whose operator has named a directory takes part; several may name the same one. How
-//! far the archive reaches is looked up in it, never remembered, so that whoever writes next goes on
-//! where the last one was ([`Archive`]). Followers come first, one after the other: each is more patient
-//! than the one before, and the leader most, so that as a rule one of them does all the work and the
-//! others find it done.
+//! Every member with a configured archive directory takes part, and several may share one
+//! directory. A member reads the end of the archive from the directory before it writes, so it
+//! continues where any other member stopped ([`Archive`]). The members' delays are staggered, with
+//! the followers first and the leader last, so normally one follower does all the work.
 //!
-//! Entries wait until there are enough for a segment, or until the oldest has waited for long enough.
-//! The files are read and written beside the node's thread, and read like any other program would:
-//! the log is not locked for it.
+//! Entries are archived when they fill a segment or when the oldest has waited for the maximum
+//! delay. File I/O runs off the node thread and reads the segment files without locking the log.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,40 +23,39 @@ use crate::log::SegmentStore;
 use crate::types::{Raft, RaftId};
 use crate::world::Offload;
 
-/// Between two looks whether something is to be done.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// After a failure the next try comes later each time, up to this.
+/// Upper bound of the backoff after a failure.
 const RETRY_MAX: Duration = Duration::from_mins(1);
 
-/// A member that lacks what the archive needs next leaves it to the others for so many times as long
-/// as entries wait otherwise.
+/// A member that has purged the next entries to archive waits this multiple of its usual delay for
+/// another member to archive them, before it leaves a gap.
 const GAP_PATIENCE: u32 = 10;
 
 /// Where and how a group's log is archived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveOptions {
-    /// The directory for the logs of all groups; it has to exist.
+    /// Root directory for the archives of all groups. It must exist.
     pub dir: PathBuf,
-    /// For how long an entry may wait.
+    /// How long an entry may remain unarchived. Each member multiplies it by one plus its rank.
     pub patience: Duration,
-    /// Bytes of the log that are kept until they are archived. What is more may be lost to the
-    /// archive.
+    /// Maximum bytes of unarchived log to retain. Beyond that, the log is purged anyway, which may
+    /// leave a gap in the archive.
     pub backlog_bytes: u64,
 }
 
-/// How far the archive has come, as this member knows.
+/// Progress of log archiving, as known to this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Archiving {
-    /// The last entry in it.
+    /// Index of the last archived entry.
     pub last: Option<u64>,
-    /// How often it could not be written or looked at since the start.
+    /// Number of failed attempts since startup.
     pub failures: u64,
-    /// Whether that was so the last time.
+    /// Whether the most recent attempt failed.
     pub is_failing: bool,
 }
 
-/// Where it is told. Cheap to clone.
+/// Publishes the archiver's status and accepts flush requests. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ArchiveBoard {
     progress: watch::Sender<Archiving>,
@@ -100,7 +97,6 @@ impl ArchiveBoard {
         *self.progress.borrow()
     }
 
-    /// Tells when there is more.
     pub(crate) fn watch(&self) -> watch::Receiver<Archiving> {
         self.progress.subscribe()
     }
@@ -123,7 +119,7 @@ impl ArchiveBoard {
     }
 }
 
-/// One member's part in it.
+/// The archiving task of one member.
 pub(crate) struct Archiver {
     pub(crate) me: RaftId,
     pub(crate) raft: Raft,
@@ -135,11 +131,11 @@ pub(crate) struct Archiver {
     pub(crate) board: ArchiveBoard,
 }
 
-/// Since when there is something to archive.
+/// The time since which there have been unarchived entries.
 type Behind = Option<Instant>;
 
 impl Archiver {
-    /// Goes on until the group has stopped.
+    /// Runs until the group stops.
     pub(crate) async fn run(self, seed: u64) {
         let (mut behind, mut backoff) = (None, Backoff::new(LOOK * 2, RETRY_MAX, seed));
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
@@ -152,7 +148,7 @@ impl Archiver {
                 }
                 Err(error) => {
                     let pause = backoff.next_delay();
-                    tracing::warn!("archive the log: {error}; trying again in {pause:?}");
+                    tracing::warn!(%error, retry_in = ?pause, "failed to archive the log");
                     pause
                 }
             };
@@ -181,7 +177,7 @@ impl Archiver {
         }
         let mut last = self.look().await?;
         if last > known && last >= flush_index {
-            // Somebody has been there.
+            // Another member has archived in the meantime.
             *behind = None;
             return Ok(());
         }
@@ -192,17 +188,14 @@ impl Archiver {
                 if since.elapsed() < patience * GAP_PATIENCE {
                     break;
                 }
-                tracing::warn!(
-                    "entries {from} to {} are missing in the archive: take a new backup",
-                    stretch.first - 1
-                );
+                tracing::warn!(first = from, last = stretch.first - 1, "entries are missing from the archive; take a new backup");
             }
             let (archive, log_dir, node) =
                 (self.board.archive.clone(), self.log_dir.clone(), format!("{:016x}", self.me));
             let (first, end) = (stretch.first, stretch.last);
             let added = self.offload.run(move || archive.add(&log_dir, &stretch, &node)).await?;
             match added {
-                // The log was cut short under the reader's hands.
+                // The log was purged while it was being read.
                 Err(LogError::OutOfOrder { .. } | LogError::Segment { .. })
                     if self.store.purged() >= Some(first) =>
                 {
@@ -219,7 +212,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// How far the archive reaches.
+    /// Reads the index of the last archived entry from the archive.
     async fn look(&self) -> io::Result<Option<u64>> {
         let archive = self.board.archive.clone();
         let segments = self.offload.run(move || archive.segments()).await??;
@@ -228,7 +221,7 @@ impl Archiver {
         Ok(last)
     }
 
-    /// How far this member is, and how many others are to go first.
+    /// Returns the applied index and the number of members that archive before this one.
     fn standing(&self) -> (Option<u64>, u32) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -1,42 +1,41 @@
-//! Whom a shard's log is kept in memory for.
+//! Decides which entries of a shard's log stay cached in memory.
 //!
-//! Followers are served the newest entries without reading the disk, so a shard with followers keeps
-//! as much of its log in memory as it is configured to. A node that is alone serves nobody but its own
-//! state machine: what that has applied, nobody asks for again.
+//! A shard with followers keeps the configured amount of log in memory, so that it can replicate
+//! recent entries without reading the disk. On a sole member only the state machine reads the log,
+//! so applied entries can be evicted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::types::Membership;
 
-/// What the state machine lets the log know. Cheap to clone.
+/// The applied index and membership, shared by the state machine with the log store. Cheap to
+/// clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Audience(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The index behind the last one that was applied.
+    /// The applied index plus one.
     next: AtomicU64,
     has_followers: AtomicBool,
 }
 
 impl Audience {
-    /// Everything up to `index` has been applied.
     pub(crate) fn applied(&self, index: u64) {
         self.0.next.store(index + 1, Relaxed);
     }
 
-    /// Whether the entry at `index` has been applied.
     pub(crate) fn has_applied(&self, index: u64) -> bool {
         self.0.next.load(Relaxed) > index
     }
 
-    /// These are the members now.
     pub(crate) fn consists_of(&self, membership: &Membership) {
         self.0.has_followers.store(membership.nodes().nth(1).is_some(), Relaxed);
     }
 
-    /// Up to which index nobody will ask for entries again, as far as is known.
+    /// Returns the highest index that no longer needs to be cached, or `None` if there are
+    /// followers.
     pub(crate) fn is_done_with(&self) -> Option<u64> {
         if self.0.has_followers.load(Relaxed) {
             return None;

@@ -142,7 +142,8 @@ mod tests {
     const NOW_MS: u64 = 1_700_000_000_000;
     const HOUR_MS: i64 = 3_600_000;
 
-    /// Node 1 leads. Each voter's clock is off by so much; `None` has never answered.
+    /// Compares clocks with the given errors. Node 1 is the leader; `None` is a voter that has
+    /// never replied.
     fn skew(errors_ms: &[Option<i64>]) -> Option<ClockSkew> {
         let (clocks, at) = (FollowerClocks::default(), Duration::from_secs(5));
         for (voter, error_ms) in (1..).zip(errors_ms).skip(1) {

@@ -1,5 +1,6 @@
-//! Between openraft's types and the bus's messages; the message for a
-//! membership is also what lies on the disk.
+//! Conversions between openraft's types, protobuf messages and log records.
+//!
+//! The protobuf encoding of a membership is also its on-disk format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +13,14 @@ use thiserror::Error;
 
 use crate::types::{Batch, Entry, LogId, Membership, Stamp, StoredMembership, Vote};
 
-/// A message that lacks a part, or bytes that are no message.
+/// A message that is incomplete or cannot be decoded.
 #[derive(Debug, Error)]
 pub(crate) enum Malformed {
     #[error("{0} is missing")]
     Missing(&'static str),
-    #[error("entry of an unknown kind {0}")]
+    #[error("unknown entry kind {0}")]
     UnknownKind(i32),
-    #[error("membership is not decodable: {0}")]
+    #[error("failed to decode membership: {0}")]
     Undecodable(#[from] prost::DecodeError),
     #[error("membership is inconsistent: {0}")]
     Inconsistent(String),
@@ -83,7 +84,7 @@ pub(crate) fn membership_from_wire(wire: &wire::Membership) -> Result<Membership
     Membership::new(configs, nodes).map_err(|error| Malformed::Inconsistent(error.to_string()))
 }
 
-/// A membership and where it was decided, as bytes for a snapshot's header.
+/// Encodes a membership and the log id of its entry for a snapshot header.
 pub(crate) fn stored_membership_to_bytes(stored: &StoredMembership) -> Vec<u8> {
     let header = wire::SnapshotHeader {
         membership_at: stored.log_id().map(log_id_to_wire),

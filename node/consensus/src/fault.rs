@@ -1,9 +1,8 @@
-//! What happens when the disk fails.
+//! Handling of fatal storage errors.
 //!
-//! A node that cannot write must not acknowledge, and must not lead: nothing
-//! that it says about its log is true any more. openraft stops a group whose
-//! storage returns an error; this remembers why, for the server to see, and
-//! ends the lease in the same instant.
+//! A node that cannot write must neither acknowledge entries nor lead, because its claims about its
+//! log may be false. openraft stops a group whose storage returns an error. This module records the
+//! cause for the server and revokes the lease at the same time.
 
 use std::fmt;
 use std::io;
@@ -13,8 +12,7 @@ use tokio::sync::watch;
 
 use crate::lease::Lease;
 
-/// The first thing that went wrong in a group's storage. May be raised on any
-/// thread.
+/// Records the first fatal error of a group. Can be raised from any thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
     lease: Lease,
@@ -30,7 +28,8 @@ impl Fault {
         self.first.subscribe()
     }
 
-    /// Reports a failure and passes it on as what openraft expects.
+    /// Poisons the lease, records the error if it is the first, and returns it as the I/O error
+    /// that openraft expects.
     pub(crate) fn raise(
         &self,
         doing: &str,
@@ -41,7 +40,7 @@ impl Fault {
         self.first.send_if_modified(|first| {
             let is_first = first.is_none();
             if is_first {
-                tracing::error!("{message}; this node stops acknowledging");
+                tracing::error!(error = %message, "fatal error; this node stops acknowledging entries");
                 *first = Some(message);
             }
             is_first

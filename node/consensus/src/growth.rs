@@ -1,15 +1,12 @@
-//! When the log is cut short: how much of it there is, in bytes.
+//! Triggers snapshots and log purges by the number of bytes applied.
 //!
-//! A snapshot is due when the log has grown by some multiple of the last one,
-//! so that what snapshots write stays a fraction of what the log does. Some of
-//! the log is kept although it is in a snapshot, at least as much as that has
-//! bytes: a follower that was away for a while then needs no transfer, and one
-//! that does finds the log that it needs next still there when it has taken the
-//! snapshot in.
+//! A snapshot is due when the log has grown by a multiple of the last snapshot's size, which keeps
+//! snapshot writes a fraction of log writes. A tail of the log, at least as large as the snapshot,
+//! is retained. A briefly disconnected follower then needs no snapshot transfer, and one that does
+//! need it still finds the following entries once it has installed the snapshot.
 //!
-//! The replicas of a shard take turns. Each begins its life with a part of the
-//! way behind it, another one for each; since all apply the same log, they stay
-//! apart.
+//! The replicas of a shard stagger their snapshots: each takes its first one early by a different
+//! fraction of the threshold. They all apply the same log, so the offsets persist.
 
 use std::collections::VecDeque;
 
@@ -20,47 +17,47 @@ use crate::types::{Membership, RaftId};
 /// The log grows by so many times the size of the last snapshot before the next.
 const SNAPSHOT_RATIO: u64 = 2;
 
-/// How many positions are remembered on the way to the next snapshot, at least.
+/// Number of checkpoints (possible purge positions) per `snapshot_after` bytes.
 const MARKS: u64 = 64;
 
-/// What an entry costs beside its payload, roughly.
+/// Approximate size of an entry without its payload.
 const ENTRY_BYTES: u64 = 48;
 
-/// What is to be done about the log.
+/// A request to the compactor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
     Snapshot,
-    /// Delete the log up to this index, once the snapshot at the other is known.
+    /// Purges the log through `upto`, once openraft knows of the snapshot at index `snapshot`.
     Purge {
         upto: u64,
         snapshot: u64,
     },
 }
 
-/// How much log has been applied, and whom to tell what is due.
+/// Counts applied bytes and sends compaction tasks when they are due.
 pub(crate) struct Growth {
     me: RaftId,
     /// Bytes applied since the start.
     applied: u64,
-    /// What `applied` was when the last snapshot was asked for.
+    /// Value of `applied` when the last snapshot was requested.
     counted_from: u64,
     sizes: watch::Receiver<Sizes>,
-    /// Size of the newest snapshot.
+    /// Size of the newest snapshot in bytes.
     image: u64,
-    /// A head start; none once the first snapshot was taken.
+    /// Bytes by which the first snapshot is taken early. Zero afterwards.
     ahead: u64,
-    /// Indexes, and what `applied` was behind them.
+    /// Log indexes, each with the value of `applied` after that entry.
     marks: VecDeque<(u64, u64)>,
     due: mpsc::Sender<Due>,
 }
 
-/// How long the log may become.
+/// Thresholds for snapshots and log retention.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Bytes after which a snapshot is due, or more if the last one was big.
+    /// Bytes of log after which a snapshot is due. Raised to twice the size of the last snapshot.
     pub snapshot_after: u64,
-    /// Bytes that stay although they are in a snapshot, or more if that is big. With 0 nothing
-    /// stays.
+    /// Bytes of log to retain after a snapshot. Raised to the size of the snapshot, unless it is 0,
+    /// which retains nothing.
     pub kept: u64,
 }
 
@@ -74,7 +71,7 @@ impl Growth {
         self.sizes.borrow().snapshot_after.max(SNAPSHOT_RATIO * self.image)
     }
 
-    /// An entry has been applied.
+    /// Counts an applied entry.
     pub(crate) fn add(&mut self, index: u64, payload_bytes: usize) {
         self.applied += ENTRY_BYTES + payload_bytes as u64;
         let apart = self.sizes.borrow().snapshot_after / MARKS;
@@ -84,12 +81,12 @@ impl Growth {
         if self.applied - self.counted_from >= self.limit().saturating_sub(self.ahead) {
             self.counted_from = self.applied;
             self.ahead = 0;
-            // If it has been told and has not acted yet, once is enough.
+            // The channel is full only if the compactor has yet to act on earlier requests.
             let _ = self.due.try_send(Due::Snapshot);
         }
     }
 
-    /// These are the members now.
+    /// Sets the offset of the first snapshot from this node's rank among the voters.
     pub(crate) fn take_turns(&mut self, membership: &Membership) {
         if self.image == 0 {
             let (before, all) = membership
@@ -99,7 +96,8 @@ impl Growth {
         }
     }
 
-    /// The log up to an index is in a snapshot of so many bytes.
+    /// Records a completed snapshot at `index`, and requests a purge of the log that need not be
+    /// retained.
     pub(crate) fn saved(&mut self, index: u64, image_bytes: u64) {
         self.image = image_bytes;
         let mut upto = Some(index);
@@ -110,12 +108,12 @@ impl Growth {
             upto = self.marks.drain(..passed).next_back().map(|(at, _)| at);
         }
         if let Some(upto) = upto {
-            // The channel has room for everything that can be under way.
+            // The channel has capacity for all tasks that can be pending.
             let _ = self.due.try_send(Due::Purge { upto, snapshot: index });
         }
     }
 
-    /// The state was replaced by that of a snapshot.
+    /// Restarts the count after the state was restored from a snapshot.
     pub(crate) fn restored(&mut self, image_bytes: u64) {
         self.image = image_bytes;
         self.counted_from = self.applied;
@@ -147,7 +145,7 @@ mod tests {
         growth.add(10, entry);
         assert_eq!(next(&mut due), Some(Due::Snapshot));
         growth.saved(10, 20 << 20);
-        assert_eq!(next(&mut due), None, "all of it is kept");
+        assert_eq!(next(&mut due), None, "the whole log is retained");
         (11..50).for_each(|index| growth.add(index, entry));
         assert_eq!(next(&mut due), None);
         growth.add(50, entry);

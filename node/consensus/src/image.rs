@@ -1,9 +1,8 @@
-//! Where a group's snapshots lie, and how one is written and read: a shard's in
-//! files, the topology's, which is small, in the metadata store.
+//! Stores a group's snapshots: in files for a shard, and in the metadata store for the small
+//! topology group.
 //!
-//! A state may be bigger than what is left of the memory. So it is written and
-//! read in pieces, by another thread where there are threads, and handed around
-//! as an open file.
+//! A snapshot may be larger than the free memory. It is therefore written and read in chunks, on
+//! another thread if there is one, and passed around as an open file.
 
 use std::any::Any;
 use std::io;
@@ -22,23 +21,22 @@ use crate::recovery::Recovery;
 use crate::types::{GroupId, LogId, SnapshotMeta};
 use crate::world::Offload;
 
-/// The newest snapshot and the one before, in case the newest turns out to be
-/// damaged while the log still reaches back that far.
+/// The previous snapshot is kept as a fallback, in case the newest is corrupt and the log still
+/// reaches back far enough.
 const FILES_KEPT: usize = 2;
 
-/// Read at once.
+/// Size of one read when a snapshot is sent.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Pieces that wait for the thread that writes them. More would be memory for
-/// nothing: if the disk is slower than the node, the node has to wait.
+/// Capacity of the writer thread's queue. It applies backpressure when the disk is slower than the
+/// node.
 const PIECES_WAITING: usize = 4;
 
-/// A group's state at one position of its log.
+/// A group's serialized state at one log position.
 #[derive(Clone, Debug)]
 pub enum Image {
-    /// In memory.
     Bytes(Bytes),
-    /// In a file, which stays readable even if it is removed.
+    /// An open file, which stays readable after it is deleted.
     File(SnapshotFile),
 }
 
@@ -50,7 +48,7 @@ impl Image {
         }
     }
 
-    /// Tells this image from others of the same position.
+    /// Distinguishes this snapshot from others at the same log position. Zero for one in memory.
     pub(crate) fn checksum(&self) -> io::Result<u64> {
         match self {
             Self::Bytes(_) => Ok(0),
@@ -58,7 +56,7 @@ impl Image {
         }
     }
 
-    /// Hands the state to `load`. The inner error is that it is damaged.
+    /// Feeds the state to `loader`. The inner error means that the snapshot is corrupt.
     fn read_into(
         &self,
         load: &mut dyn Load,
@@ -69,7 +67,7 @@ impl Image {
             Self::File(file) => {
                 let take = |bytes: &[u8]| {
                     if !recovery.passed(bytes.len()) {
-                        return Err("nobody waits for it any more".to_owned());
+                        return Err("loading was canceled".to_owned());
                     }
                     load.take(bytes).map_err(|error| format!("{error:#}"))
                 };
@@ -82,7 +80,7 @@ impl Image {
         }
     }
 
-    /// The next bytes from `offset` on, as they are sent; none at the end.
+    /// Returns the raw bytes at `offset` for a transfer. Empty at the end.
     pub(crate) fn chunk(&self, offset: u64) -> io::Result<Bytes> {
         match self {
             Self::Bytes(bytes) => {
@@ -94,32 +92,32 @@ impl Image {
     }
 }
 
-/// Takes in an image, on whatever thread.
+/// Decodes a snapshot incrementally. May run on any thread.
 pub trait Load: Any + Send {
-    /// The next bytes.
+    /// Consumes the next bytes of the snapshot.
     ///
     /// # Errors
-    /// That they are not those of an image.
+    /// Returns an error if the bytes are not a valid snapshot.
     fn take(&mut self, bytes: &[u8]) -> anyhow::Result<()>;
 }
 
-/// Verifies that an image would load, piece by piece, on the thread that writes it. An image that fails
-/// is discarded, so the log is not purged behind it.
+/// Verifies chunk by chunk, on the writer thread, that a snapshot would load. A snapshot that fails
+/// is discarded, so the log is not purged.
 pub trait Check: Send {
-    /// The next piece. A record that spans pieces ends with a piece.
+    /// Consumes the next chunk. A record that spans several chunks ends at a chunk boundary.
     ///
     /// # Errors
-    /// The error that loading the image would give.
+    /// Returns the error that loading the snapshot would give.
     fn take(&mut self, piece: &[u8], is_inside_record: bool) -> anyhow::Result<()>;
 
-    /// There are no more pieces.
+    /// Ends the verification after the last chunk.
     ///
     /// # Errors
-    /// As [`Check::take`].
+    /// As for [`SnapshotVerifier::feed`].
     fn finish(self: Box<Self>) -> anyhow::Result<()>;
 }
 
-/// For states that are small: the whole image in memory.
+/// A loader for small states that buffers the whole snapshot in memory.
 #[derive(Debug, Default)]
 pub struct Whole(pub Vec<u8>);
 
@@ -130,7 +128,7 @@ impl Load for Whole {
     }
 }
 
-/// Keeps a group's snapshots. Cheap to clone.
+/// Storage for a group's snapshots. Cheap to clone.
 #[derive(Clone)]
 pub(crate) enum ImageStore {
     Files { snapshots: Snapshots, group: GroupId, offload: Offload },
@@ -153,7 +151,7 @@ impl ImageStore {
         }
     }
 
-    /// Begins to write an image.
+    /// Starts writing a snapshot.
     pub(crate) fn begin(
         &self,
         meta: &SnapshotMeta,
@@ -162,7 +160,7 @@ impl ImageStore {
         let Self::Files { snapshots, group, offload } = self else {
             return Ok(ImageWriter::Bytes(Vec::new()));
         };
-        let last = meta.last_log_id.expect("there is nothing to save before the first entry");
+        let last = meta.last_log_id.expect("a snapshot covers at least one entry");
         let meta = quoris_storage::SnapshotMeta {
             group: group.0.clone(),
             index: last.index,
@@ -182,18 +180,18 @@ impl ImageStore {
         Ok(ImageWriter::Thread { pieces, written })
     }
 
-    /// Keeps an image that was written or received; durable on return.
+    /// Durably adds a written or received snapshot to the store.
     pub(crate) fn keep(&self, meta: &SnapshotMeta, image: &Image) -> io::Result<()> {
         match (self, image) {
             (Self::Meta { meta: store, key }, Image::Bytes(bytes)) => {
                 Ok(store.put_durable(key, &encode(meta, bytes))?)
             }
             (Self::Files { snapshots, .. }, Image::File(file)) => Ok(snapshots.adopt(file)?),
-            _ => Err(io::Error::other("an image of another kind of group")),
+            _ => Err(io::Error::other("snapshot does not match the group's storage kind")),
         }
     }
 
-    /// The newest image, unread.
+    /// Opens the newest snapshot without loading its state.
     pub(crate) fn newest(&self) -> io::Result<Option<(SnapshotMeta, Image)>> {
         match self {
             Self::Files { snapshots, .. } => {
@@ -212,7 +210,7 @@ impl ImageStore {
         }
     }
 
-    /// Which index the image before this one stands at.
+    /// Returns the index of the snapshot that precedes this one.
     pub(crate) fn before(&self, image: &Image) -> io::Result<Option<u64>> {
         match (self, image) {
             (Self::Files { snapshots, .. }, Image::File(file)) => Ok(snapshots.before(file)?),
@@ -220,7 +218,7 @@ impl ImageStore {
         }
     }
 
-    /// Images that were put away, for a person to find.
+    /// Lists the files that were quarantined as corrupt.
     pub(crate) fn refused(&self) -> io::Result<Vec<PathBuf>> {
         match self {
             Self::Files { snapshots, .. } => Ok(snapshots.refused()?),
@@ -228,7 +226,7 @@ impl ImageStore {
         }
     }
 
-    /// Puts an image away that turned out to be damaged; false if it cannot be.
+    /// Quarantines a corrupt snapshot. Returns false if the store does not support that.
     pub(crate) fn refuse(&self, image: &Image) -> io::Result<bool> {
         match (self, image) {
             (Self::Files { snapshots, .. }, Image::File(file)) => {
@@ -239,7 +237,8 @@ impl ImageStore {
         }
     }
 
-    /// Has `load` take in an image, beside the node thread if there are others.
+    /// Feeds a snapshot to `loader`, off the node thread if possible. The inner error means that
+    /// the snapshot is corrupt.
     pub(crate) async fn read(
         &self,
         image: &Image,
@@ -255,7 +254,7 @@ impl ImageStore {
     }
 }
 
-/// An image on its way into the store.
+/// Destination of a snapshot that is being written.
 pub(crate) enum ImageWriter {
     Bytes(Vec<u8>),
     Inline { writer: Box<CheckedWriter>, snapshots: Snapshots },
@@ -268,7 +267,7 @@ pub(crate) enum Piece {
 }
 
 impl ImageWriter {
-    /// Appends a piece, which is taken out of `piece`. Waits if the disk is behind.
+    /// Drains `chunk` into the snapshot. Waits while the writer thread's queue is full.
     pub(crate) async fn write(
         &mut self,
         piece: &mut Vec<u8>,
@@ -283,7 +282,7 @@ impl ImageWriter {
             Self::Thread { pieces, written } => {
                 let piece = Piece::Bytes { bytes: std::mem::take(piece), is_inside_record };
                 if pieces.send(piece).await.is_err() {
-                    // The thread has ended early, which it does only if it has failed.
+                    // The thread ends early only on an error.
                     return Err(written.await?.err().unwrap_or_else(stopped));
                 }
             }
@@ -291,13 +290,13 @@ impl ImageWriter {
         Ok(())
     }
 
-    /// The whole image, durable if it is a file.
+    /// Completes the snapshot. A file is durable on return.
     pub(crate) async fn finish(self) -> io::Result<Image> {
         match self {
             Self::Bytes(bytes) => Ok(Image::Bytes(bytes.into())),
             Self::Inline { writer, snapshots } => Ok(Image::File(finish(*writer, &snapshots)?)),
             Self::Thread { pieces, written } => {
-                // If it has failed, its result says why.
+                // If the thread has failed, its result carries the error.
                 let _ = pieces.send(Piece::End).await;
                 Ok(Image::File(written.await??))
             }
@@ -306,10 +305,10 @@ impl ImageWriter {
 }
 
 fn stopped() -> io::Error {
-    io::Error::other("the thread that writes snapshots has stopped")
+    io::Error::other("the snapshot writer thread has stopped")
 }
 
-/// Writes what comes until the end is announced. If it never is, the image is wanted no more.
+/// Writes chunks until `End`. Abandons the file if the channel closes first.
 fn write_all(
     mut writer: CheckedWriter,
     snapshots: &Snapshots,
@@ -363,8 +362,7 @@ fn finish(writer: CheckedWriter, snapshots: &Snapshots) -> io::Result<SnapshotFi
     Ok(file)
 }
 
-/// A snapshot in the metadata store: its header, preceded by its length, and
-/// then the image.
+/// Encodes a snapshot for the metadata store: a length-delimited header followed by the state.
 fn encode(meta: &SnapshotMeta, image: &Bytes) -> Vec<u8> {
     let header = wire::SnapshotHeader {
         last: meta.last_log_id.map(codec::log_id_to_wire),

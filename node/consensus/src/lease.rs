@@ -14,7 +14,7 @@
 //!
 //! - The leader votes for another node. The vote passes [`Lease::vote_saved`] before it is sent.
 //! - A leadership transfer releases the followers from their promises. It passes [`Lease::revoke`]
-//!   before the first follower is told. openraft never resumes a term after a failed transfer, so
+//!   before the first follower is notified. openraft never resumes a term after a failed transfer, so
 //!   there is no lease for the rest of the term.
 //! - The leader's storage fails ([`Lease::poison`]).
 //!

@@ -1,111 +1,103 @@
-//! Consensus: how the nodes of a group agree on one log, and what that costs.
+//! Raft consensus for the shards and the topology group, built on [openraft].
 //!
-//! A node takes part in two Raft groups: its shard, whose log holds the
-//! commands of clients, and the topology, whose log says who is where. Both
-//! are the same glue around [openraft], with different homes for the log. This
-//! crate knows neither commands nor RESP: an entry is a stamp and some bytes,
-//! and what they do is up to a [`Machine`].
+//! A node is a member of two Raft groups: its shard, whose log holds client commands, and the
+//! topology group, whose log holds cluster membership and slot ownership. Both use the same
+//! integration with openraft and differ in where the log is stored. This crate knows nothing about
+//! commands or RESP: an entry is a [`Stamp`] and an opaque payload, which a [`StateMachine`]
+//! interprets.
 //!
-//! # The way of a proposal
+//! # Write path
 //!
-//! [`GroupHandle::propose`] queues a batch and returns. One task hands the
-//! batches to openraft in order. Openraft gives each an index, writes it to the
-//! log store and, as soon as the bytes are with the operating system, sends it
-//! to the followers, so that the leader's disk and the followers' work at the
-//! same time. An entry is committed when a majority has it *written*, which
-//! with [`Durability::Always`] means synced. Then it is applied, on the leader
-//! and, as they hear of it, on the followers; [`Machine::apply`] sees the tag
-//! under which this process proposed it, and its clients can be answered.
+//! [`GroupHandle::propose`] queues a batch and returns. A single task submits the batches to
+//! openraft in order. openraft assigns each an index, appends it to the log store and replicates it
+//! as soon as the write has reached the operating system, so the leader and the followers write in
+//! parallel. An entry is committed once a quorum has persisted it, which with
+//! [`Durability::Always`] means after `fdatasync`. The leader then applies it, and the followers do
+//! so when they learn the commit index. On the proposing node, [`StateMachine::apply`] receives the
+//! proposal's tag, so the clients can be answered.
 //!
-//! A batch can also come to nothing. It is [`NotAppended`] if it provably never
-//! got an index: this node was not the leader, or no longer in the term in
-//! which the batch was made, or its lease had run out. It may then be proposed
-//! again. In every other case it is [`Unknown`]: an entry that was cut off this
-//! node's log may sit on another node and be committed there by the next
-//! leader. Repeating it could apply it twice.
+//! A proposal can also fail. Its outcome is [`NotAppended`] if it provably never got an index: this
+//! node was not the leader, the term had changed since the batch was built, or the lease had
+//! expired. It may then be proposed again. In every other case the outcome is [`Unknown`]: an entry
+//! that was truncated from this node's log may survive on another node and be committed by the next
+//! leader, so a retry could apply it twice.
 //!
-//! # The way of a read
+//! # Read path
 //!
-//! The leader answers reads from its own memory, which is only right while
-//! no other node can be leader. A follower that acknowledges anything promises
-//! not to elect another leader for its own `election_max`, and states that time;
-//! so what a majority acknowledged gives the leader a *lease*, counted from the
-//! moment it *sent* what they acknowledged. [`GroupHandle::can_read`] compares the
-//! clock with the end of that lease, and [`GroupHandle::renew_lease`] asks the group.
+//! The leader serves reads from its local state, which is correct only while no other node can be
+//! leader. With every acknowledgment, a follower promises not to elect another leader for its own
+//! `election_max`, and reports that duration. Acknowledgments from a quorum therefore give the
+//! leader a *lease*, counted from the time at which it *sent* the request.
+//! [`GroupHandle::can_read`] checks the lease against the clock, and [`GroupHandle::renew_lease`]
+//! confirms leadership with a quorum.
 //!
-//! Four things break this if they are forgotten:
+//! Four cases need special handling:
 //!
-//! 1. **A follower that restarts has forgotten its promise.** It neither votes
-//!    nor campaigns after a start, for the longest `election_max` that it may
-//!    have promised, unless it is alone.
-//! 2. **A transfer of leadership voids all promises**, that being its point. The
-//!    leader gives up its lease before it tells anybody, and gets none again in
-//!    that term, even if the transfer fails.
-//! 3. **A fresh leader may lack what its predecessor acknowledged.** It has it
-//!    in its log, but knows that it is committed only once an entry of its own
-//!    term is. Until that has been applied, there are no reads.
-//! 4. **A deposed leader may vote.** Its promise to itself ends with its
-//!    leadership; so the lease ends before any vote for another leaves the node.
+//! 1. **A restarted follower has forgotten its promise.** Unless it is the sole voter, it neither
+//!    votes nor campaigns after startup for the longest `election_max` that it may have promised.
+//! 2. **A leadership transfer cancels all promises.** The leader revokes its lease before it
+//!    notifies any follower, and holds none for the rest of the term, even if the transfer fails.
+//! 3. **A new leader may not have applied writes that its predecessor acknowledged.** They are in
+//!    its log, but it knows that they are committed only once an entry of its own term is. It
+//!    serves no reads until it has applied that entry.
+//! 4. **A deposed leader may vote.** Its promise to itself ends with its leadership, so the lease
+//!    ends before a vote for another node is sent.
 //!
-//! The lease assumes that the leader's [`Clock::boot_time`] runs at most ten
-//! percent slower than its followers' monotonic clocks, also while its machine is
-//! paused. Wall clocks do not matter.
+//! The lease assumes that the leader's [`Clock::boot_time`] runs at most ten percent slower than
+//! the followers' monotonic clocks, even while the leader's machine is suspended. It does not
+//! depend on wall clocks.
 //!
-//! # Another leader
+//! # Leader changes
 //!
-//! A leader can give its place to another voter without a write that fails:
-//! [`GroupHandle::transfer_leader`]. One that dies is replaced when its lease is
-//! over and, unless its port is closed, after some more patience.
+//! [`GroupHandle::transfer_leader`] transfers leadership to another voter without failing any
+//! write. A crashed leader is replaced as soon as its lease expires if its port refuses
+//! connections, and otherwise after an additional election timeout.
 //!
-//! # The log and the vote
+//! # Log and vote storage
 //!
-//! A shard's log is its AOF; the topology's is a handful of records in the
-//! metadata store. A vote is always synced before it is sent, whatever the
-//! durability of entries: with `everysec` or `no` a power cut may lose
-//! acknowledged entries, but never elects two leaders in a term. How far the
-//! log is committed is stored only as a hint for [`integrity`]. After a restart a node applies its snapshot
-//! and waits for a leader to tell it how much of its log counts.
+//! A shard's log is its AOF. The topology group's log is a few records in the metadata store. A
+//! vote is always synced before it is sent, regardless of the durability of entries: with
+//! `everysec` or `no`, a power failure may lose acknowledged entries but never leads to two leaders
+//! in one term. The commit index is stored only as a hint for the `integrity` module. After a
+//! restart, a node loads its snapshot and waits for a leader to send the commit index.
 //!
-//! When a disk fails, the group stops: it acknowledges nothing more, loses its
-//! lease at once, falls silent as leader so that another is elected, and says
-//! why in [`Standing::fault`]. It does not retry: after a failed sync nobody
-//! knows what is on the disk.
+//! After a storage error the group stops on this node: it acknowledges nothing more, revokes its
+//! lease at once, stops sending heartbeats so that another leader is elected, and reports the cause
+//! in [`RaftState::fault`]. It does not retry, because the contents of a file are undefined after a
+//! failed sync.
 //!
 //! # Snapshots
 //!
-//! When the log has grown by so many bytes since the last one, the machine is
-//! asked for an image of its state: for the next few bytes of it again and again,
-//! between everything else. Another thread writes them to a file; then the log is
-//! cut short, but for a good part that followers may still need. The replicas of a
-//! group take turns. A follower that needs entries that are gone is sent the newest
-//! file, on a connection of its own, in pieces, at its own pace; heartbeats and
-//! entries of others are not held up, and a transfer that breaks off goes on where
-//! it stopped. The follower takes the file in on another thread, answers the bus
-//! meanwhile, and exchanges its state at the end.
+//! When the log has grown by a threshold since the last snapshot, the state machine serializes its
+//! state incrementally, interleaved with other work, and another thread writes the chunks to a
+//! file. The log is then purged, except for a tail that lagging followers may need. The replicas of
+//! a group stagger their snapshots. A follower that needs purged entries receives the newest
+//! snapshot file in chunks on a separate connection, so that heartbeats and replication to other
+//! followers are not delayed. An interrupted transfer resumes at the same offset. The follower
+//! loads the file on another thread, keeps serving the cluster bus meanwhile, and swaps its state
+//! at the end.
 //!
-//! The log may also be archived, for those who want to go back to a moment
-//! between two snapshots: followers copy it, and it is not cut before.
+//! The log can also be archived for point-in-time recovery. Followers normally do the copying, and
+//! purging waits for the archive.
 //!
-//! # The bus
+//! # Cluster bus
 //!
-//! Nodes talk gRPC. One stream per follower carries all appends, several in
-//! flight, answered in order. How far the log is committed travels with the next
-//! entries, or alone if none come within a millisecond. A large entry travels in
-//! pieces, and heartbeats and votes on a connection of their own. Connections are [encrypted](tls). Every call carries
-//! the cluster's secret, and names cluster, group and nodes: a stranger is refused, and so is a call that
-//! reaches the wrong node because an address has changed hands. Addresses are
-//! never stored here; the [`AddressBook`] is asked for every connection. A node
-//! without a secret refuses everybody, as it has no peers.
+//! Nodes communicate over gRPC. One pipelined stream per follower carries all appends, and replies
+//! arrive in order. The commit index is sent with the next entries, or alone if none follow within
+//! a millisecond. Large entries are sent in chunks, and heartbeats and votes use a separate
+//! connection. Connections can be encrypted ([`BusTls`]). Every call carries the cluster secret and
+//! identifies the cluster, the group and both nodes, so a node rejects unauthenticated callers as
+//! well as calls that reach it because an address was reassigned. This crate stores no addresses:
+//! it queries the [`AddressBook`] for every connection. A node without a secret has no peers and
+//! rejects all calls.
 //!
-//! # One thread
+//! # Threading
 //!
-//! All of it runs on the node's thread, in a current-thread runtime, and
-//! machines may hold `Rc`s. The exceptions are `fdatasync` and snapshot files.
-//! Long runs of applies pause every millisecond for whatever else is ready,
-//! heartbeats above all; a single entry is never interrupted, and while a long
-//! one runs the [`Pulse`] speaks for the leader. Randomness and
-//! time come from outside ([`Scope`], tokio's clock), so that a simulation can
-//! repeat a run.
+//! Everything runs on the node thread, in a current-thread runtime, so state machines may hold
+//! `Rc`s. The exceptions are `fdatasync` and snapshot file I/O. The apply loop yields every
+//! millisecond, mainly for heartbeats. A single entry is never interrupted; while a slow one runs,
+//! the [`StallWatchdog`] sends the leader's heartbeats. Randomness and time are injected
+//! ([`RngScope`], tokio's clock), so that simulation runs are reproducible.
 //!
 //! [openraft]: https://docs.rs/openraft
 //! [`NotAppended`]: Outcome::NotAppended

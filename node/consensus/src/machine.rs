@@ -1,4 +1,4 @@
-//! What the log is applied to.
+//! The trait for the replicated state machine that a group applies its log to.
 
 use std::task::{Context, Poll};
 
@@ -6,16 +6,15 @@ use crate::image::{Check, Load};
 use crate::recovery::Recovery;
 use crate::types::{Committed, LogPosition};
 
-/// What has been written of an image.
+/// Result of one step of serializing a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Some of it.
+    /// More bytes follow.
     More,
-    /// All of it.
     Complete,
-    /// Nothing just now: somebody else is looking at the state.
+    /// Another reader is traversing the state. Retry later.
     Busy,
-    /// The state that it was to be of has been replaced as a whole.
+    /// The whole state was replaced, so this snapshot must be abandoned.
     Replaced,
 }
 
@@ -24,73 +23,72 @@ pub enum Progress {
 /// It lives on the node thread and is only called there, so it may hold `Rc`s
 /// and need not be `Send`. Calls never overlap.
 pub trait Machine: 'static {
-    /// The last entry applied, or restored; `None` for an empty machine, which
-    /// is what a group must be started with: it brings the machine up from its
+    /// Returns the position of the last applied entry or restored snapshot, or `None` if the
+    /// machine is empty. A group must be started with an empty machine, which it restores from the
     /// newest snapshot and the log.
     fn applied(&self) -> Option<LogPosition>;
 
-    /// Where it shows how much of the machine's newest snapshot has been read.
+    /// Returns the counter in which the group reports how much of the snapshot it has loaded at
+    /// startup.
     fn recovery(&self) -> Recovery {
         Recovery::default()
     }
 
-    /// Ready when an entry may be applied, or a snapshot restored: asked
-    /// before each of them.
+    /// Polled before an entry is applied or a snapshot is restored. `Pending` delays the operation.
     fn poll_free(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let _ = cx;
         Poll::Ready(())
     }
 
-    /// Applies one batch. Entries without commands come through
-    /// [`Machine::skip`] instead.
+    /// Applies one batch. Entries without commands are passed to [`StateMachine::skip`] instead.
     fn apply(&mut self, entry: Committed<'_>);
 
-    /// Why this machine cannot go on, if it cannot. Asked after every batch; an answer stops the
-    /// group, and what the batch may have done is never seen.
+    /// Returns the reason why the machine cannot continue, if any. Checked after every entry;
+    /// `Some` stops the group before the effects of the entry become visible.
     fn defect(&self) -> Option<String> {
         None
     }
 
-    /// Moves [`Machine::applied`] over an entry that holds no commands: a
-    /// leader's no-op, or a change of membership.
+    /// Advances [`StateMachine::applied`] past an entry without commands: a no-op or a membership
+    /// change.
     fn skip(&mut self, position: LogPosition) {
         let _ = position;
     }
 
-    /// A run of applies has ended, or pauses to let other tasks run: a good
-    /// moment to send out the replies.
+    /// Called when the apply loop ends or yields. Replies can be flushed here.
     fn apply_done(&mut self) {}
 
-    /// Begins an image of the state as of [`Machine::applied`], however much is
-    /// applied before it is complete, and appends its first bytes. If one was
-    /// begun before and is not complete, it is wanted no more.
+    /// Starts a snapshot of the state as of [`StateMachine::applied`] and appends its first bytes
+    /// to `out`. Entries applied later must not affect it. An unfinished earlier snapshot is
+    /// abandoned.
     fn begin_image(&mut self, out: &mut Vec<u8>) -> Progress;
 
-    /// Appends the next bytes of the image, as many as can be had in a fraction
-    /// of a millisecond.
+    /// Appends as many further bytes of the snapshot as can be produced in a fraction of a
+    /// millisecond.
     fn continue_image(&mut self, out: &mut Vec<u8>) -> Progress {
         let _ = out;
         Progress::Replaced
     }
 
-    /// Whether the bytes of the image so far end in the middle of a record.
+    /// Whether the snapshot bytes produced so far end in the middle of a record.
     fn is_inside_record(&self) -> bool {
         false
     }
 
-    /// Verifies the next image before it replaces the log; `None` if this machine has no check.
+    /// Returns a verifier that the next snapshot must pass before it replaces the log, if the
+    /// machine has one.
     fn check(&self) -> Option<Box<dyn Check>> {
         None
     }
 
-    /// An empty vessel for an image.
+    /// Creates an empty loader for a snapshot.
     fn loader(&self) -> Box<dyn Load>;
 
-    /// Replaces the state by that of an image taken at `position`, which one of
-    /// this machine's [loaders](Machine::loader) has taken in.
+    /// Replaces the state with the snapshot taken at `position`. `loaded` was created by
+    /// [`StateMachine::loader`] and has been fed the whole snapshot.
     ///
     /// # Errors
-    /// That the image is damaged. The state is then what it was.
+    /// Returns an error if the snapshot is corrupt. The state is then unchanged.
     fn restore(
         &mut self,
         position: Option<LogPosition>,

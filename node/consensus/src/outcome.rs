@@ -1,11 +1,10 @@
-//! What becomes of a proposal that is not applied here under its tag.
+//! Outcomes of proposals that are not applied on this node under their tag.
 //!
-//! The difference between the two outcomes is a promise to clients: only what
-//! provably never reached the log may be proposed again. openraft answers
-//! `ForwardToLeader` before it assigns a log index, so that is the one certain
-//! refusal. An entry that was appended and then cut off may sit on another
-//! node and be committed by the next leader, and a ticket that is dropped
-//! unanswered says nothing at all; both are unknown.
+//! Clients rely on the distinction between the two outcomes: only a proposal that provably never
+//! reached the log may be retried. openraft returns `ForwardToLeader` before it assigns a log
+//! index, so that is the only definite rejection. An entry that was appended and then truncated may
+//! survive on another node and be committed by the next leader, and a responder that is dropped
+//! without a result carries no information. Both count as unknown.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -18,16 +17,15 @@ use openraft::raft::responder::Responder;
 
 use crate::types::{LogId, RaftId, TypeConfig};
 
-/// A proposal came to nothing, or to nobody knows what.
+/// The outcome of a proposal that was not applied under its tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It never reached any log. It may be proposed again, to the leader if
-    /// one is known.
+    /// The proposal never reached any log and may be retried, at the leader if one is known.
     NotAppended {
         /// The leader as far as this node knows; never this node itself.
         leader: Option<RaftId>,
     },
-    /// It may have been committed or may yet be. It must not be repeated on
+    /// The proposal may have been committed, or may be committed later. It must not be retried on
     /// the client's behalf.
     Unknown,
 }
@@ -37,8 +35,7 @@ pub enum Outcome {
 /// [`GroupHandle::propose`](crate::GroupHandle::propose).
 pub type Outcomes = Arc<dyn Fn(u64, Outcome) + Send + Sync>;
 
-/// Tags of committed entries that wait for their turn to be applied, in log
-/// order.
+/// `(index, tag)` pairs of committed entries that have not been applied yet, in log order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CommittedTags(Arc<Mutex<VecDeque<(u64, u64)>>>);
 
@@ -47,7 +44,7 @@ impl CommittedTags {
         self.0.lock().expect("no panic while held").push_back((index, tag));
     }
 
-    /// The tag of the entry at `index`, which must be asked for in log order.
+    /// Removes and returns the tag of the entry at `index`. Must be called in log order.
     pub(crate) fn take(&self, index: u64) -> Option<u64> {
         let mut queue = self.0.lock().expect("no panic while held");
         while let Some(&(at, tag)) = queue.front() {
@@ -63,14 +60,14 @@ impl CommittedTags {
     }
 }
 
-/// Rides through openraft with a proposal and reports what became of it.
+/// The openraft responder of one proposal, which reports its outcome.
 #[derive(Debug)]
 pub struct Ticket<T> {
     claim: Option<Claim>,
     result: std::marker::PhantomData<fn(T)>,
 }
 
-/// What makes a ticket unique; gone once it has been answered.
+/// The state of a responder that has not received a result yet.
 struct Claim {
     tag: u64,
     me: RaftId,
@@ -80,7 +77,7 @@ struct Claim {
 
 impl std::fmt::Debug for Claim {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Claim").field("tag", &self.tag).finish_non_exhaustive()
+        f.debug_struct("PendingProposal").field("tag", &self.tag).finish_non_exhaustive()
     }
 }
 
@@ -102,7 +99,7 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for Ticket<T> {
         let Some(claim) = self.claim.take() else { return };
         let result: &dyn Any = &result;
         match result.downcast_ref::<ClientWriteResult<TypeConfig>>() {
-            // The machine saw the entry with its tag.
+            // The state machine has applied the entry with its tag.
             Some(Ok(_)) => {}
             Some(Err(ClientWriteError::ForwardToLeader(forward))) => {
                 let leader = forward.leader_id.filter(|leader| *leader != claim.me);
@@ -149,7 +146,7 @@ mod tests {
             (forward(Some(2), ForwardReason::NotLeader), Some(2)),
             (forward(None, ForwardReason::LeaseExpired), None),
             (forward(Some(3), ForwardReason::LeadershipTransfer), Some(3)),
-            // Never a redirection to the answering node itself.
+            // A node never redirects to itself.
             (forward(Some(1), ForwardReason::NotLeader), None),
         ];
         for (error, leader) in refused {

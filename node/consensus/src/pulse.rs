@@ -1,21 +1,19 @@
-//! A leader's heartbeat that goes on while the node thread is busy.
+//! Keeps a leader's heartbeats going while the node thread is stalled.
 //!
-//! One command may keep the node thread for a second: a `KEYS *` over millions,
-//! a long script. Its followers would take it for dead. So a thread of its own
-//! watches for the node thread's sign of life and, when that fails to come,
-//! repeats the last heartbeats over connections of its own: the vote under
-//! which this node leads, without entries and without a commit index. That is
-//! always safe. A heartbeat only postpones elections; it adds nothing to the
-//! leader's own lease, because the leader does not hear the answers; and one
-//! of a past term is refused. A node that hangs is not kept in office: after
-//! `stall_max` the pulse stops.
+//! One command, such as `KEYS *` on millions of keys or a long script, can block the node thread
+//! for a second, and the followers would conclude that the leader has failed. A watchdog thread
+//! therefore monitors a tick from the node thread. When the tick stops, the watchdog sends
+//! heartbeats over its own connections. They carry the leader's vote, but no entries and no commit
+//! index. This is always safe: a heartbeat only postpones elections, it does not extend the
+//! leader's lease because the replies are ignored, and followers reject one from an earlier term.
+//! The watchdog stops after `stall_max`, so a hung node loses its leadership.
 //!
-//! The other half is for the followers, which stall as well while they apply a
-//! slow write. A node thread that finds that it has been away campaigns for
-//! nothing until it has read the heartbeats that wait in its sockets.
+//! Followers stall too while they apply a slow write. A node thread that detects its own stall
+//! suspends campaigning briefly, so that it can first read the heartbeats that are queued in its
+//! sockets.
 //!
-//! A node that is alone has nobody to reassure, and may get company at any time. So
-//! the thread is started when a group has a second member.
+//! A sole member needs no heartbeats, but members can be added at any time. The thread is therefore
+//! started when a group first has a second member.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,23 +30,23 @@ use crate::quarantine::Quarantine;
 use crate::timing::Timing;
 use crate::types::{GroupId, Raft, RaftId};
 
-/// How often the node thread shows that it lives, and how often that is checked.
+/// How often the node thread ticks, and how often the watchdog checks the tick.
 const SIGN_INTERVAL: Duration = Duration::from_millis(20);
-/// Without a sign for this long, the pulse takes over.
+/// The watchdog starts sending heartbeats after this long without a tick.
 const SILENCE_MIN: Duration = Duration::from_millis(60);
-/// A node thread that was away for this long does not trust its timers …
+/// A node thread that has stalled for longer than this suspends campaigning.
 const ABSENCE_MIN: Duration = Duration::from_millis(100);
-/// … for this long.
+/// How long campaigning stays suspended after a stall.
 const RECOVERY: Duration = Duration::from_millis(150);
 
 /// Unanswered heartbeats per follower. More would only add to the backlog of an overloaded follower.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// Watches over a node thread. Cheap to clone.
+/// Sends heartbeats on behalf of a stalled node thread. Cheap to clone.
 #[derive(Clone)]
 pub struct Pulse(Arc<Shared>);
 
-/// What the thread is started with, once.
+/// Arguments for the watchdog thread, consumed when it starts.
 struct Start {
     peers: Peers,
     interval: Duration,
@@ -56,7 +54,7 @@ struct Start {
 
 struct Shared {
     base: Instant,
-    /// The last sign of life, in nanoseconds since `base`.
+    /// Time of the last tick, in nanoseconds since `base`.
     sign: AtomicU64,
     stall_max_ms: AtomicU64,
     is_over: AtomicBool,
@@ -78,7 +76,7 @@ pub(crate) struct Beat {
 }
 
 impl Pulse {
-    /// Watches over nobody yet. Never under simulation.
+    /// Creates a watchdog without starting its thread. Not used in simulation.
     pub fn new(peers: &Peers, timing: Timing, stall_max: Duration) -> Self {
         // Followers may have shorter timeouts than this node.
         let interval = timing.heartbeat.min(Timing::default().heartbeat);
@@ -97,16 +95,16 @@ impl Pulse {
         self.0.stall_max_ms.store(stall_max.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Starts the thread that watches the calling one, which must be the node thread, unless that has
-    /// been done. It ends with the runtime it is started in.
+    /// Starts the watchdog thread unless it is running. Must be called on the node thread. The
+    /// watchdog stops when the calling runtime is dropped.
     pub(crate) fn begin(&self) {
         let Some(start) = self.0.start.lock().expect("no panic while held").take() else { return };
         if let Err(error) = self.start(&start) {
-            tracing::error!("start the thread that repeats heartbeats: {error}");
+            tracing::error!(%error, "failed to start the heartbeat watchdog thread");
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the pulse is a thread of its own by nature")]
+    #[expect(clippy::disallowed_methods, reason = "the watchdog must run outside the node thread")]
     fn start(&self, start: &Start) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let peers = start.peers.apart();
@@ -127,7 +125,8 @@ impl Pulse {
         self.0.groups().remove(group);
     }
 
-    /// What to repeat for this group: nothing, unless this node leads it.
+    /// Sets the heartbeats to send for `group` during a stall. Empty unless this node is the
+    /// leader.
     pub(crate) fn set_beats(&self, group: &GroupId, beats: Vec<Beat>) {
         if let Some(watched) = self.0.groups().get_mut(group) {
             watched.beats = beats;
@@ -158,7 +157,7 @@ impl Shared {
     }
 }
 
-/// Ends the watch when the node thread's runtime is gone.
+/// Stops the watchdog thread when the node thread's runtime is dropped.
 struct Ending(Arc<Shared>);
 
 impl Drop for Ending {
@@ -185,7 +184,7 @@ async fn show_life(node: Ending) {
     }
 }
 
-/// Runs on the pulse thread.
+/// Runs on the watchdog thread.
 async fn watch(node: Arc<Shared>, peers: Peers, interval: Duration) {
     let mut last_beat = Instant::now();
     let mut in_flight = BTreeMap::<RaftId, Arc<Semaphore>>::new();
@@ -216,8 +215,7 @@ async fn send(peers: Peers, beat: Beat, _slot: OwnedSemaphorePermit) {
         vote: Some(beat.vote),
         ..Default::default()
     };
-    // Nobody acts on the answer, or on its absence; but the follower must have
-    // the time to read the request.
+    // The reply is ignored, but the stream must stay open until the follower has read the request.
     if let Ok(replies) = client.append_stream(tokio_stream::once(request)).await {
         let _ = replies.into_inner().message().await;
     }

@@ -1,23 +1,19 @@
-//! When a node may not stand for election, and when it may not even vote.
+//! Decides whether this node may campaign and whether it may vote.
 //!
-//! The second is the time after a restart.
+//! With every acknowledgment, a follower promises not to help elect another leader for some time,
+//! and the leader's lease reads depend on that promise. A restarted follower no longer knows when
+//! it last promised, and openraft starts it without a promise. It is therefore *quarantined*: it
+//! neither votes nor campaigns for as long as a promise can last. That duration is the timeout that
+//! it recorded before making any promise, which may be longer than its current timeout. During the
+//! quarantine it still follows a leader and may vote in a leadership transfer.
 //!
-//! With every acknowledgement a follower promises its leader not to help elect
-//! another one for a while, and the leader answers reads on the strength of it.
-//! A follower that restarts has forgotten when it promised; openraft starts it
-//! with no promise at all. So it keeps out of elections for as long as a
-//! promise can last, according to the timeout that it recorded before making any
-//! (which may be longer than the one it was restarted with). It does follow a leader meanwhile, and it may take part
-//! in an election that the leader itself has asked for.
-//!
-//! A node that is to leave the group votes as ever, because the group may need it
-//! to let it go; but it does not want to lead any more. Nor does one whose machine
-//! is to be worked on.
+//! A node that is leaving the group or is in maintenance does not campaign. It still votes, because
+//! the group may need its vote to remove it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Shared by a group's election timer and its place in the registry.
+/// Shared by a group's election timer and its entry in the bus registry.
 #[derive(Clone, Debug)]
 pub(crate) struct Quarantine(Arc<Inner>);
 
@@ -46,7 +42,6 @@ impl Quarantine {
         self.0.is_in_force.store(false, Ordering::Relaxed);
     }
 
-    /// The node does not want to lead, or does again.
     pub(crate) fn stand_back(&self, does: bool) {
         self.0.stands_back.store(does, Ordering::Relaxed);
     }

@@ -1,10 +1,9 @@
-//! How far a node has come with reading what it had written before its start.
+//! Progress of loading the snapshot and the log at startup.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Counts the bytes that are read, on whatever thread, for whoever wants to know. Cheap to clone;
-/// all clones are the same count.
+/// Counts loaded bytes across threads. Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery(Arc<Counts>);
 
@@ -16,13 +15,13 @@ struct Counts {
 }
 
 impl Recovery {
-    /// So many bytes are to be read, and none has been yet.
+    /// Sets the number of bytes to load and resets the count of bytes read.
     pub fn expect(&self, bytes: u64) {
         self.0.total.store(bytes, Ordering::Relaxed);
         self.0.read.store(0, Ordering::Relaxed);
     }
 
-    /// How many bytes are to be read: those of the snapshot and of the log behind it.
+    /// Size of the snapshot plus the log after it.
     pub fn total_bytes(&self) -> u64 {
         self.0.total.load(Ordering::Relaxed)
     }
@@ -32,12 +31,12 @@ impl Recovery {
         self.0.read.load(Ordering::Relaxed)
     }
 
-    /// Nobody waits for the end any more: whoever reads may stop.
+    /// Asks the loading thread to stop.
     pub fn give_up(&self) {
         self.0.is_unwanted.store(true, Ordering::Relaxed);
     }
 
-    /// Counts bytes that have been read. False if no more are wanted.
+    /// Adds to the count of bytes read. Returns false if loading was canceled.
     pub fn passed(&self, bytes: usize) -> bool {
         self.0.read.fetch_add(bytes as u64, Ordering::Relaxed);
         !self.0.is_unwanted.load(Ordering::Relaxed)

@@ -1,12 +1,11 @@
-//! The asynchronous runtime that openraft sees: tokio, with three differences.
+//! The async runtime given to openraft: tokio with three differences.
 //!
-//! Randomness comes from a seed that belongs to the node, so that a simulated
-//! run can be repeated; whatever calls into Raft therefore has to run inside
-//! [`Scope::run`], or openraft panics for want of a seed. And a sleep too short
-//! for tokio's timer, whose unit is a millisecond, only gives way to the other
-//! tasks: openraft waits one microsecond for more completed writes to report,
-//! which must not delay an acknowledgement by a thousand. Third, watch channels
-//! are [our own](crate::watch).
+//! 1. Randomness comes from a per-node seed, so that simulation runs are reproducible. Every call
+//!    into Raft must therefore run inside [`RngScope::run`]; otherwise openraft panics.
+//! 2. A sleep far below tokio's timer resolution of one millisecond only yields. openraft sleeps
+//!    for one microsecond to batch write completions, which must not delay an acknowledgment by a
+//!    millisecond.
+//! 3. Watch channels come from [`crate::watch`].
 
 use std::future::Future;
 use std::pin::Pin;
@@ -28,19 +27,17 @@ pub type Runtime = DeterministicRng<Brisk>;
 /// Sleeps shorter than this only yield.
 const SHORTEST_SLEEP: Duration = Duration::from_micros(50);
 
-/// tokio without its habit of turning a microsecond into a millisecond.
+/// A tokio runtime that yields instead of rounding very short sleeps up to a millisecond.
 #[derive(Debug)]
 pub struct Brisk(TokioRuntime);
 
-/// A sleep of [`Brisk`].
+/// The sleep future of [`YieldingRuntime`].
 #[derive(Debug)]
 pub enum Sleep {
-    /// Done at the second poll.
+    /// Completes at the second poll.
     Yield {
-        /// The first poll has happened.
         polled: bool,
     },
-    /// An ordinary timer.
     Timer(Pin<Box<tokio::time::Sleep>>),
 }
 
@@ -127,22 +124,22 @@ impl AsyncRuntime for Brisk {
     }
 }
 
-/// Where a node's Raft tasks get their randomness from.
+/// Deterministic source of seeds for a node's Raft tasks.
 #[derive(Clone, Debug)]
 pub struct Scope {
     next: Arc<AtomicU64>,
 }
 
 impl Scope {
-    /// A source that yields the same sequence for the same seed.
+    /// Equal seeds yield equal sequences.
     pub fn new(seed: u64) -> Self {
         Self { next: Arc::new(AtomicU64::new(seed)) }
     }
 
-    /// A number for whatever else needs one.
+    /// Returns the next pseudo-random number.
     pub(crate) fn draw(&self) -> u64 {
-        // The odd constant walks through all 2^64 states; the mixing makes
-        // neighbours unlike.
+        // SplitMix64: the odd increment visits all 2^64 states, and the mixing decorrelates
+        // consecutive ones.
         const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
         let z = self.next.fetch_add(STEP, Ordering::Relaxed);
         let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,24 +1,24 @@
-//! What a group tells of the snapshots that it writes, whoever asked for them.
+//! Status of a group's snapshot writes, whether automatic or requested.
 
 use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// The snapshot that is being written, and how those before it went.
+/// Progress of the current snapshot and results of earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Saving {
-    /// When the one under way was begun.
+    /// Start time of the snapshot in progress, if any.
     pub since: Option<Instant>,
-    /// How many of its bytes have been handed to the disk.
+    /// Bytes of that snapshot passed to the writer so far.
     pub bytes: u64,
-    /// How many could not be written since the start.
+    /// Number of failed attempts since startup.
     pub failures: u64,
-    /// Whether the last one that ended could not be written.
+    /// Whether the most recent finished attempt failed.
     pub is_failing: bool,
 }
 
-/// Where the group's state machine tells it. Cheap to clone.
+/// Publishes the [`SnapshotStatus`]. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SavingBoard {
     saving: watch::Sender<Saving>,
@@ -45,7 +45,7 @@ impl SavingBoard {
         });
     }
 
-    /// The state has been replaced, so that it says nothing about the disk.
+    /// Ends an attempt whose state was replaced. It counts as neither a success nor a failure.
     pub(crate) fn dropped(&self) {
         self.saving.send_modify(|saving| saving.since = None);
     }
@@ -57,12 +57,12 @@ impl SavingBoard {
         });
     }
 
-    /// Somebody wants a snapshot now: one that waits to be tried again waits no longer.
+    /// Cuts short the backoff of a failed snapshot.
     pub(crate) fn hurry(&self) {
         self.hurry.notify_waiters();
     }
 
-    /// Completes when somebody does.
+    /// Completes when [`SnapshotTracker::retry_now`] is called.
     pub(crate) async fn hurried(&self) {
         self.hurry.notified().await;
     }

@@ -1,5 +1,5 @@
-//! openraft's view of a [`Machine`]: applies what is committed, writes and
-//! installs snapshots.
+//! Adapts a [`StateMachine`] to openraft: applies committed entries, and builds and installs
+//! snapshots.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -27,17 +27,16 @@ use crate::types::{Committed, Entry, LogId, SnapshotMeta, StoredMembership, Type
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Image>;
 
-/// A run of applies gives way to other tasks, heartbeats above all, after this
-/// long. A single entry is never interrupted.
+/// The apply loop yields after this long, mainly for heartbeats. A single entry is never
+/// interrupted.
 const TURN: Duration = Duration::from_millis(1);
 
-/// An image is handed on in pieces of about this size.
+/// Approximate size of the chunks passed to the snapshot writer.
 const PIECE_BYTES: usize = 1 << 18;
 
-/// Between two pieces of an image.
 const BREATH: Duration = Duration::from_millis(1);
 
-/// Between two looks whether the state may be looked at again.
+/// Poll interval while the state machine reports [`SnapshotProgress::Busy`].
 const BUSY: Duration = Duration::from_millis(1);
 
 /// Delays between attempts to write a snapshot.
@@ -45,8 +44,8 @@ pub(crate) fn snapshot_backoff(seed: u64) -> Backoff {
     Backoff::new(Duration::from_secs(1), Duration::from_mins(1), seed)
 }
 
-/// Applies the log to a machine. Only ever used on the node thread, which
-/// `SendWrapper` checks; openraft wants it `Send`.
+/// Applies the log to a state machine. openraft requires `Send`; `SendWrapper` checks that it is
+/// only used on the node thread.
 pub struct StateMachine {
     state: SendWrapper<Rc<State>>,
     tags: CommittedTags,
@@ -54,7 +53,7 @@ pub struct StateMachine {
     fault: Fault,
 }
 
-/// What whoever writes a snapshot has to see too.
+/// State shared with the snapshot builder.
 struct State {
     machine: Rc<RefCell<dyn Machine>>,
     applied: Cell<Option<LogId>>,
@@ -65,11 +64,11 @@ struct State {
     snapshot_backoff: RefCell<Backoff>,
 }
 
-/// Why a machine could not be brought up.
+/// Why the state machine could not be restored at startup.
 pub(crate) enum Setup {
-    /// What the disk said; or that the only image of a small state is damaged.
+    /// An I/O error, or the only snapshot in the metadata store is corrupt.
     Failed(io::Error),
-    /// The log begins behind the newest image that is whole: this is what is missing.
+    /// Entries are missing between the newest intact snapshot and the log. Describes the gap.
     Gap(String),
 }
 
@@ -101,24 +100,22 @@ impl StateMachine {
         Self { state: SendWrapper::new(Rc::new(state)), tags, audience, fault }
     }
 
-    /// The last entry that the state holds.
+    /// The last applied entry.
     pub(crate) fn applied(&self) -> Option<LogId> {
         self.state.applied.get()
     }
 
-    /// Where it tells of the images that it writes.
     pub(crate) fn saving(&self) -> SavingBoard {
         self.state.saving.clone()
     }
 
-    /// Brings the machine up from the newest image that is whole. One that is
-    /// damaged is put away, if the log reaches back to the one before.
+    /// Restores the state machine from the newest intact snapshot. A corrupt snapshot is
+    /// quarantined if the log reaches back to the previous one.
     ///
-    /// `purged` is the last index that the log does not have any more, and `log_bytes` tells how
-    /// much of it there is behind an index.
+    /// `purged` is the last purged index. `log_bytes` returns the size of the log after an index.
     ///
     /// # Errors
-    /// See [`Setup`]. Nothing that would be needed to try again is gone then.
+    /// See [`RestoreError`]. Nothing that another attempt would need is removed.
     pub(crate) async fn recover(
         &mut self,
         purged: Option<u64>,
@@ -144,14 +141,14 @@ impl StateMachine {
             if before < purged {
                 return Err(Setup::Gap(format!("{damage:#}, and {}", reach(before, purged))));
             }
-            tracing::error!("the newest snapshot is damaged and set aside: {damage:#}");
+            tracing::error!(error = %format_args!("{damage:#}"), "the newest snapshot is damaged and set aside");
             if !images.refuse(&image)? {
                 return Err(damaged(&damage).into());
             }
         }
     }
 
-    /// Replaces the state by that of an image. The inner error is that the image is damaged.
+    /// Replaces the state with a snapshot. The inner error means that the snapshot is corrupt.
     async fn take_over(
         &mut self,
         meta: &SnapshotMeta,
@@ -262,7 +259,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Says that no image reaches to where the log begins, and what may have been one.
+/// Describes the gap between the snapshots and the log, naming a quarantined file if there is one.
 fn missing(images: &ImageStore, at: Option<u64>, purged: Option<u64>) -> io::Result<String> {
     let reach = reach(at, purged);
     Ok(match images.refused()?.first() {
@@ -285,24 +282,23 @@ fn damaged(damage: &anyhow::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{damage:#}"))
 }
 
-/// Writes a snapshot beside everything else that the node does.
+/// Writes a snapshot incrementally, interleaved with the node's other work.
 pub struct Builder {
     state: SendWrapper<Weak<State>>,
 }
 
-/// Why a snapshot is not there.
 enum Setback {
-    /// The state has been replaced; the new one has to be looked at.
+    /// The state was replaced during the snapshot, which must be restarted.
     Replaced,
-    /// The disk failed, or is full.
+    /// The write or the verification failed.
     Failed(io::Error),
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Image;
 
-    /// A snapshot that cannot be written is no reason to stop: the log is still there, and
-    /// another one will be written when there is room again.
+    /// Retries with backoff until a snapshot is written. A failure does not stop the group, because
+    /// the log is still intact.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         loop {
             let state = SendWrapper::new(self.state.upgrade().ok_or_else(stopped)?);
@@ -321,7 +317,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 }
                 Err(Setback::Replaced) => saving.dropped(),
                 Err(Setback::Failed(error)) => {
-                    tracing::warn!("write a snapshot: {error}; trying again in {pause:?}");
+                    tracing::warn!(%error, retry_in = ?pause, "failed to write a snapshot");
                     saving.failed();
                     let _ = tokio::time::timeout(pause, saving.hurried()).await;
                 }
@@ -336,7 +332,7 @@ fn stopped() -> io::Error {
 
 async fn write(state: &State) -> Result<Snapshot, Setback> {
     if state.applied.get().is_none() {
-        // That of an empty log is not worth keeping.
+        // The snapshot of an empty log is not stored.
         let meta = SnapshotMeta::default();
         return Ok(Snapshot { meta, snapshot: Image::Bytes(Bytes::new()) });
     }
@@ -353,7 +349,7 @@ async fn write(state: &State) -> Result<Snapshot, Setback> {
         last_log_id: state.applied.get(),
         last_membership: state.membership.borrow().clone(),
     };
-    let last = meta.last_log_id.expect("something has been applied");
+    let last = meta.last_log_id.expect("an entry has been applied");
     let check = state.machine.borrow().check();
     let mut writer = state.images.begin(&meta, check).map_err(Setback::Failed)?;
     let mut is_record_split = false;
@@ -366,7 +362,7 @@ async fn write(state: &State) -> Result<Snapshot, Setback> {
                 state.saving.written(piece.len());
                 writer.write(&mut piece, is_inside_record).await.map_err(Setback::Failed)?;
                 is_record_split = is_inside_record;
-                // Whoever waits for the node's thread, or for a processor, comes first.
+                // Leave the node thread and the CPU to other work.
                 tokio::time::sleep(BREATH).await;
             }
             Progress::Busy => tokio::time::sleep(BUSY).await,
@@ -375,7 +371,6 @@ async fn write(state: &State) -> Result<Snapshot, Setback> {
         if progress == Progress::Complete {
             break;
         }
-        // Whatever else is ready goes first.
         tokio::task::yield_now().await;
         progress = state.machine.borrow_mut().continue_image(&mut piece);
     }

@@ -8,16 +8,15 @@ use std::time::Duration;
 
 use quoris_backoff::Backoff;
 
-/// When a leader beats and when its followers lose patience.
+/// Heartbeat interval and election timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Between two heartbeats of a leader.
+    /// Interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// A follower campaigns at the earliest this long after its leader's lease
-    /// has run out.
+    /// Minimum time that a follower waits after its leader's lease has expired before it campaigns.
     pub election_min: Duration,
-    /// … and at the latest. Also the length of the lease that a follower grants
-    /// with every acknowledgement.
+    /// Maximum of that time. Also the duration of the lease that a follower grants with every
+    /// acknowledgment.
     pub election_max: Duration,
 }
 
@@ -168,15 +167,15 @@ impl Timing {
     }
 }
 
-/// What "on a node" means when a write is acknowledged.
+/// When a log write counts as persisted on a node (`appendfsync`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Durability {
     /// After `fdatasync`.
     #[default]
     Always,
-    /// Handed to the operating system; synced once a second.
+    /// Once written to the operating system. The log is synced once per second.
     EverySec,
-    /// Handed to the operating system, which syncs when it likes.
+    /// Once written to the operating system, which decides when to flush.
     No,
 }
 

@@ -1,6 +1,5 @@
-//! How bytes travel between nodes: TCP in production, a simulated network
-//! under simulation. One small trait, so that everything above is the same
-//! code in both.
+//! The network abstraction of the cluster bus: TCP in production, a simulated network in
+//! simulation. All code above it is the same in both.
 
 use std::future::Future;
 use std::io;
@@ -12,11 +11,9 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A source of connections.
+/// Opens and accepts connections.
 pub trait Transport: Clone + Send + Sync + 'static {
-    /// One connection.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
-    /// Something that accepts connections.
     type Listener: Send + 'static;
 
     /// Opens a connection to `address`, which is `"host:port"`.
@@ -25,16 +22,16 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// Listens at `address`.
     fn bind(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Listener>> + Send;
 
-    /// The next connection, and where it comes from.
+    /// Accepts the next connection and returns it with the peer's address.
     fn accept(
         listener: &mut Self::Listener,
     ) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
 }
 
-/// Connections that may wait to be accepted; the kernel has a limit of its own.
+/// Listen backlog. The kernel may cap it.
 const BACKLOG: i32 = 1024;
 
-/// TCP over tokio, with small segments sent at once.
+/// TCP over tokio, with `TCP_NODELAY`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tcp;
 
@@ -72,7 +69,8 @@ impl Transport for Tcp {
         let domain = Domain::for_address(address);
         let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
         if domain == Domain::IPV6 {
-            // Else `::` would claim the port of `0.0.0.0` too, and only one of both be served.
+            // Otherwise binding `::` would also claim the port on `0.0.0.0`, and one of the two
+            // binds would fail.
             socket.set_only_v6(true)?;
         }
         socket.set_reuse_address(true)?;
@@ -93,8 +91,8 @@ impl Transport for Tcp {
     }
 }
 
-/// Where the nodes are. Asked again for every connection, so that a node that
-/// comes back under another address is found.
+/// Resolves node ids to addresses. Queried for every connection, so a node can restart at a new
+/// address.
 pub trait AddressBook: Send + Sync {
     /// The bus address of `node` as `"host:port"`, if it is known.
     fn bus_address(&self, node: crate::RaftId) -> Option<String>;
@@ -110,7 +108,7 @@ mod tests {
     async fn both_families_share_a_port() {
         let four = Tcp.bind((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a free port");
         let port = four.local_addr().expect("it is bound").port();
-        // A machine may be without the other family, but the port is not taken.
+        // IPv6 may be unavailable on this machine, but the port must not be in use.
         match Tcp.bind((Ipv6Addr::UNSPECIFIED, port).into()).await {
             Ok(six) => assert_eq!(six.local_addr().expect("it is bound").port(), port),
             Err(error) => assert_ne!(error.kind(), io::ErrorKind::AddrInUse),

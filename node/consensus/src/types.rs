@@ -1,7 +1,6 @@
-//! The words of this crate, and how they are spelt for openraft.
+//! Basic types of this crate and their openraft configuration.
 //!
-//! Everything public here is free of openraft's generics, so that the crates
-//! above need not know which library does the work.
+//! The public types are free of openraft's generics, so dependent crates do not depend on openraft.
 
 use std::fmt;
 
@@ -15,11 +14,11 @@ pub use quoris_storage::Stamp;
 use crate::outcome::Ticket;
 use crate::runtime::Runtime;
 
-/// A node's number in Raft: the first 16 hex digits of its 40-digit id. Never
-/// reused for another data directory.
+/// A node's Raft id: the first 16 hex digits of its 40-digit node id. Never reused for another data
+/// directory.
 pub type RaftId = u64;
 
-/// Which Raft group: `"topology"`, or the 40-hex id of a shard.
+/// Identifies a Raft group: `"topology"`, or the 40-digit hex id of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub String);
 
@@ -36,12 +35,12 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// A place in a group's log. Ordered by term, then index, as Raft orders logs.
+/// A position in a group's log. Ordered by term, then index, as Raft orders logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPosition {
     /// The term of the leader that appended the entry.
     pub term: u64,
-    /// Its place in the log, from 0.
+    /// The log index, starting at 0.
     pub index: u64,
 }
 
@@ -51,16 +50,15 @@ impl fmt::Display for LogPosition {
     }
 }
 
-/// The largest payload of an entry, bytes. Whoever makes a batch checks it: what
-/// is proposed, the log and the bus can carry.
+/// Maximum payload of an entry in bytes. The proposer must check it; the log and the cluster bus
+/// can carry any entry up to this size.
 pub const ENTRY_BYTES_MAX: usize = 2 << 30;
 
-/// A batch that the leader wants in the log.
+/// A batch to be appended to the log.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    /// Comes back with the entry when it is applied on this node, or with the
-    /// [`Outcome`](crate::Outcome) when it is not. In memory only: neither on
-    /// the wire nor on the disk.
+    /// Returned with the entry when it is applied on this node, or with the
+    /// [`Outcome`](crate::Outcome) otherwise. Neither replicated nor stored.
     pub tag: u64,
     /// Time and randomness for the batch, chosen by the leader.
     pub stamp: Stamp,
@@ -68,21 +66,20 @@ pub struct Proposal {
     pub payload: Bytes,
 }
 
-/// An entry that a majority holds, on its way into the state machine.
+/// A committed entry, as passed to the state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Committed<'a> {
-    /// Where it stands in the log.
     pub position: LogPosition,
     /// The leader's stamp.
     pub stamp: Stamp,
-    /// The tag under which this process proposed it; none if another node did,
-    /// or this one before a restart.
+    /// The tag of the proposal. `None` if another node proposed the entry, or this node did before
+    /// a restart.
     pub tag: Option<u64>,
     /// The commands.
     pub payload: &'a Bytes,
 }
 
-/// What an ordinary log entry holds: a stamped batch.
+/// The payload of a normal log entry: a batch of commands and its stamp.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Batch {
     pub(crate) stamp: Stamp,
@@ -122,7 +119,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// A leader that has been elected: its term says all.
+/// Identifies an elected leader, for which the term is sufficient.
 pub(crate) type CommittedLeaderId = <LeaderId<u64, RaftId> as RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
@@ -145,7 +142,8 @@ impl From<LogPosition> for LogId {
     }
 }
 
-/// Whether no log that holds `newer` can hold `older`: a later leader has written at or before its place.
+/// Whether a log that contains `newer` cannot contain `older`, because `newer` has a higher term at
+/// the same or a lower index.
 pub(crate) fn supersedes(newer: LogId, older: LogId) -> bool {
     newer.leader_id.term > older.leader_id.term && newer.index <= older.index
 }

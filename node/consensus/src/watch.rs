@@ -1,9 +1,8 @@
-//! The watch channel that openraft sees.
+//! A lightweight watch channel for openraft.
 //!
-//! openraft tells of its progress through a dozen watch channels, several times
-//! for each batch, and nearly always nobody or one task listens. tokio's
-//! channel is made for many receivers and looks into eight lists of waiters for
-//! every value; this one has one list.
+//! openraft publishes its progress through a dozen watch channels, several times per batch, and
+//! nearly always to at most one waiting task. tokio's channel is designed for many receivers and
+//! checks eight waiter lists on every send. This one has a single list.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 
 use openraft_rt::{OptionalSend, OptionalSync, RecvError, watch};
 
-/// Makes channels that hold the newest value only.
+/// Factory for channels that hold only the latest value.
 #[derive(Clone, Copy, Debug)]
 pub struct Watch;
 
@@ -23,16 +22,16 @@ struct Shared<T> {
     ends: Mutex<Ends>,
 }
 
-/// Who is at the two ends of a channel.
+/// The senders and receivers of a channel.
 #[derive(Default)]
 struct Ends {
     senders: usize,
     receivers: usize,
-    /// The name of the next receiver.
+    /// The most recently assigned receiver id.
     next: u64,
     /// The receivers that wait for a value.
     waiting: Vec<(u64, Waker)>,
-    /// An empty vector that has been `waiting` before.
+    /// An empty vector that is swapped with `waiting` to reuse its allocation.
     spare: Vec<(u64, Waker)>,
 }
 
@@ -49,7 +48,7 @@ impl<T> Shared<T> {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Changes the value. Whoever waits is woken if `change` says that it matters.
+    /// Modifies the value, and wakes the receivers if `change` returns true.
     fn change(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.value.write().unwrap_or_else(PoisonError::into_inner);
         let matters = change(&mut value);
@@ -70,7 +69,7 @@ impl<T> Shared<T> {
         }
         let spare = std::mem::take(&mut ends.spare);
         let mut woken = std::mem::replace(&mut ends.waiting, spare);
-        // Waking may drop a task, and that a receiver.
+        // Waking may drop a task and with it a receiver, which takes this lock.
         drop(ends);
         woken.drain(..).for_each(|(_, waker)| waker.wake());
         self.ends().spare = woken;
@@ -84,7 +83,6 @@ impl<T> Shared<T> {
     }
 }
 
-/// The end that values are sent from.
 pub struct Sender<T>(Arc<Shared<T>>);
 
 impl<T> Clone for Sender<T> {
@@ -106,11 +104,10 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-/// An end that sees the newest value.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     name: u64,
-    /// The version of the value that it has seen last.
+    /// Version of the last value seen.
     seen: u64,
 }
 
@@ -131,7 +128,7 @@ impl<T> Drop for Receiver<T> {
 impl<T> Receiver<T> {
     fn poll_changed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
         let mut ends = self.shared.ends();
-        // A sender changes the version first and then looks who waits.
+        // A sender increments the version before it checks for waiters, so no wakeup is lost.
         let version = self.shared.version();
         if self.seen != version {
             self.seen = version;

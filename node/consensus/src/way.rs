@@ -1,7 +1,8 @@
-//! When entries passed the stations of their way through the log, for whoever traces commands.
+//! Records when entries reach each stage of replication, for command tracing.
 //!
-//! A note says that all entries up to an index have come so far. Nobody takes notes unless somebody
-//! wants them, and few of them are kept: an entry is asked for as soon as it has been applied.
+//! An event states that all entries up to an index have reached a stage. Recording is off until it
+//! is enabled, and only recent events are kept, because an entry is looked up as soon as it has
+//! been applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,18 +14,18 @@ use crate::types::RaftId;
 
 const KEPT: usize = 4096;
 
-/// Where an entry can be.
+/// A stage of an entry's replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Station {
-    /// In the log of this node.
+    /// Appended to this node's log.
     Written,
-    /// As durable there as is asked for.
+    /// Persisted on this node according to the configured durability.
     Durable,
-    /// The same on a follower, as this node has heard.
+    /// Acknowledged by this follower.
     Followed(RaftId),
 }
 
-/// The notes about a group's entries. Cheap to clone.
+/// Recent stage events of a group's entries. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Way(Arc<Inner>);
 
@@ -42,20 +43,20 @@ struct Note {
 }
 
 impl Way {
-    /// Takes notes from now on.
+    /// Starts recording.
     pub fn watch(&self) {
         self.0.is_watched.store(true, Ordering::Relaxed);
     }
 
-    /// When the entry at `index`, which was proposed at `since`, came to each station.
+    /// Returns when the entry at `index`, which was proposed at `since`, reached each stage.
     pub fn of(&self, index: u64, since: Instant) -> BTreeMap<Station, Instant> {
         let notes = self.0.notes.lock().unwrap_or_else(PoisonError::into_inner);
         let recent = notes.iter().rev().take_while(|note| note.at >= since);
-        // The oldest that covers it comes last, and stays.
+        // The oldest event that covers the entry is collected last and overwrites the others.
         recent.filter(|note| note.last >= index).map(|note| (note.station, note.at)).collect()
     }
 
-    /// All entries up to `last` have come to a station.
+    /// Records that all entries up to `last` have reached `stage`.
     #[inline]
     pub(crate) fn passed(&self, station: Station, last: u64) {
         if self.0.is_watched.load(Ordering::Relaxed) {
@@ -99,7 +100,7 @@ mod tests {
             (Station::Durable, at(12)),
             (Station::Followed(3), at(14)),
         ];
-        // What was written before it was proposed was another entry in its place.
+        // An event from before the proposal refers to a different entry at the same index.
         assert_eq!(way.of(5, at(1)), BTreeMap::from(expected));
         assert_eq!(way.of(7, at(1)), BTreeMap::new());
     }

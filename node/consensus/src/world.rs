@@ -1,5 +1,4 @@
-//! What a group needs from outside, passed in so that a simulation can pass
-//! something else.
+//! The external dependencies of a group, injected so that the simulation can replace them.
 
 use std::io;
 use std::sync::Arc;
@@ -13,34 +12,33 @@ use crate::pulse::Pulse;
 use crate::runtime::Scope;
 use crate::timing::Durability;
 
-/// Makes whoever syncs a shard's log, for the durability that is asked for.
+/// Creates the [`Syncer`] of a shard's log for a durability level.
 pub type Syncers = Arc<dyn Fn(Durability) -> io::Result<Syncer> + Send + Sync>;
 
-/// Everything of a node that its groups share. Cheap to clone.
+/// The resources that all groups of a node share. Cheap to clone.
 #[derive(Clone)]
 pub struct World {
-    /// Segments and snapshot files.
+    /// Stores segments and snapshot files.
     pub disk: Arc<dyn Disk>,
-    /// Votes, and all of the topology group.
+    /// Stores votes, and the log and snapshot of the topology group.
     pub meta: Arc<dyn Meta>,
     /// See [`sync_on_threads`] and [`sync_inline`].
     pub syncers: Syncers,
     /// Where snapshot files are written and read.
     pub offload: Offload,
-    /// The other nodes.
+    /// Connections to the other nodes.
     pub peers: Peers,
-    /// Where the bus finds this node's groups.
+    /// Routes incoming cluster bus calls to this node's groups.
     pub registry: Registry,
     /// The node's wall clock and boot clock.
     pub clock: NodeClock,
     /// The node's randomness.
     pub scope: Scope,
-    /// Keeps leaders in office while the node thread is busy. None under
-    /// simulation.
+    /// Sends heartbeats while the node thread is stalled. `None` in simulation.
     pub pulse: Option<Pulse>,
 }
 
-/// Syncs on a thread of its own, as production does.
+/// Creates a syncer with its own thread, for production.
 ///
 /// # Errors
 /// If the operating system cannot start a thread.
@@ -53,10 +51,10 @@ pub fn sync_on_threads(durability: Durability) -> io::Result<Syncer> {
     }
 }
 
-/// Syncs at once on the node thread, as the simulation does, which has no other.
+/// Creates a syncer that runs on the calling thread, for the single-threaded simulation.
 ///
 /// # Errors
-/// None.
+/// Never fails.
 pub fn sync_inline(durability: Durability) -> io::Result<Syncer> {
     Ok(match durability {
         Durability::Always => Syncer::inline(),
@@ -64,21 +62,21 @@ pub fn sync_inline(durability: Durability) -> io::Result<Syncer> {
     })
 }
 
-/// Where work that blocks is done.
+/// Where blocking work runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offload {
-    /// On tokio's threads for blocking work.
+    /// On tokio's blocking thread pool.
     Threads,
-    /// Where it is asked for: under simulation there are no threads.
+    /// On the calling thread, for the simulation.
     Inline,
 }
 
 impl Offload {
-    /// Runs `work` to its end.
+    /// Runs `work` to completion.
     ///
     /// # Errors
     /// If the runtime is shutting down, or the work panicked.
-    #[expect(clippy::disallowed_methods, reason = "this is the place that decides about threads")]
+    #[expect(clippy::disallowed_methods, reason = "the one place that offloads work to threads")]
     pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -86,7 +84,7 @@ impl Offload {
         match self {
             Self::Inline => Ok(work()),
             Self::Threads => {
-                // Lines of the log keep saying whose they are.
+                // Keep the node's span, so that log messages identify the node.
                 let node = tracing::Span::current();
                 Ok(tokio::task::spawn_blocking(move || node.in_scope(work)).await?)
             }

@@ -1,4 +1,4 @@
-//! The log is copied to where somebody wants to have it, whoever leads.
+//! Log archiving across leader changes and archive failures.
 
 #[path = "common/cluster.rs"]
 mod cluster;
@@ -15,7 +15,7 @@ use quoris_consensus::ArchiveOptions;
 use quoris_storage::{Archive, LogItem, LogTail, RealDisk, RecordKind};
 use tempfile::TempDir;
 
-/// On real disks, with one archive for all, that of `dir`.
+/// Nodes on real disks that share one archive under `dir`.
 fn setup(dir: &TempDir, backlog_bytes: u64) -> Setup {
     let patience = Duration::from_millis(100);
     let archive = ArchiveOptions { dir: dir.path().join("archive"), patience, backlog_bytes };
@@ -26,7 +26,7 @@ fn archive(dir: &TempDir) -> Archive {
     Archive::new(Arc::new(RealDisk), &dir.path().join("archive"), "shard")
 }
 
-/// The batches in the archive, each of which is there once.
+/// Returns the archived batches, and asserts that the indexes are contiguous.
 fn batches(archive: &Archive) -> Vec<Bytes> {
     if archive.segments().unwrap().is_empty() {
         return Vec::new();
@@ -51,7 +51,7 @@ async fn until(what: &str, mut is_true: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, look).await.unwrap_or_else(|_| panic!("in vain until {what}"));
+    tokio::time::timeout(PATIENCE, look).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 #[test]
@@ -92,19 +92,19 @@ fn the_log_waits_for_the_archive_up_to_a_limit() {
             applied.unwrap().index
         };
         // The archive is missing.
-        until("that is noticed", || node.group.archiving().unwrap().is_failing).await;
+        until("archiving fails", || node.group.archiving().unwrap().is_failing).await;
         cluster.write_many("entry ", 100).await;
         let first = save().await;
         cluster.write_many("more ", 10).await;
         assert_eq!((save().await > first, purged()), (true, 0));
         fs::create_dir(dir.path().join("archive")).unwrap();
-        until("the log is cut", || purged() >= first).await;
+        until("the log is purged", || purged() >= first).await;
         assert_eq!(batches(&archive(&dir)).len(), 110);
         assert!(!node.group.archiving().unwrap().is_failing);
 
         fs::rename(dir.path().join("archive"), dir.path().join("gone")).unwrap();
         cluster.write(vec![b'v'; limit as usize + 70_000]).await;
         let last = save().await;
-        until("the log is cut all the same", || purged() >= last).await;
+        until("the log is purged without the archive", || purged() >= last).await;
     });
 }

@@ -1,5 +1,5 @@
-//! Groups of several nodes over real sockets: elections, crashes, snapshots,
-//! strangers, moves, changes of members, broken disks.
+//! Multi-node groups over real sockets: elections, crashes, snapshots, authentication, address
+//! changes, membership changes and disk failures.
 
 #[path = "common/cluster.rs"]
 mod cluster;
@@ -93,7 +93,7 @@ fn only_a_shard_with_followers_keeps_its_log_in_memory() {
             cluster.write(large.clone()).await;
         }
         let held = cluster.nodes[&1].group.log_memory_bytes();
-        assert!(held <= 1 << 20, "{held} bytes that nobody will ask for");
+        assert!(held <= 1 << 20, "{held} bytes cached without followers");
 
         let cluster = Cluster::start(3, setup).await;
         for _ in 0..30 {
@@ -116,8 +116,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
             cluster.kill(follower).await;
             let large = "x".repeat(3000);
             let mut count = 1;
-            // The log goes on being needed until the leader has noticed that
-            // the follower is gone.
+            // The leader cannot purge until it has noticed that the follower is down.
             while cluster.leader().await.group.status().purged.is_none_or(|at| at.index < 9) {
                 cluster.write(large.clone()).await;
                 count += 1;
@@ -131,7 +130,7 @@ fn the_log_is_compacted_by_bytes_and_a_far_behind_follower_gets_the_snapshot() {
             assert_eq!(entries.last(), Some(&Bytes::from("last")));
             assert!(cluster.nodes[&follower].ledger.borrow().restored > 0);
 
-            // And what it installed is on its own disk.
+            // The installed snapshot survives a restart.
             cluster.kill(follower).await;
             cluster.restart(follower).await;
             cluster.write("after").await;
@@ -211,7 +210,7 @@ fn a_node_that_moved_is_found_again() {
         let follower = 1 + cluster.leader().await.id % 3;
         cluster.kill(follower).await;
         let old = cluster.book.0.lock().unwrap()[&follower];
-        // Somebody else has the address now, and does not answer.
+        // Another process takes the old address and never responds.
         let _squatter = tokio::net::TcpListener::bind(old).await.unwrap();
         cluster.restart(follower).await;
         assert_ne!(cluster.book.0.lock().unwrap()[&follower], old);
@@ -231,18 +230,18 @@ fn members_come_and_go() {
             cluster.restart(id).await;
             cluster.nodes[&1].group.add_learner(id).await.unwrap();
         }
-        let learner = cluster.nodes[&2].standing("learns", |s| s.leader == Some(1)).await;
+        let learner = cluster.nodes[&2].standing("follows node 1", |s| s.leader == Some(1)).await;
         assert_eq!(learner.role, Role::Learner);
         let three = BTreeSet::from([1, 2, 3]);
         cluster.nodes[&1].group.change_voters(three.clone(), true).await.unwrap();
         cluster.write("three").await;
         cluster.nodes[&3].standing("votes", |s| s.voters == three).await;
 
-        // The leader leaves; another takes over without it.
+        // The leader is removed, and another node is elected.
         let two = BTreeSet::from([2, 3]);
         cluster.nodes[&1].group.change_voters(two.clone(), false).await.unwrap();
         let heir = cluster.nodes[&2]
-            .standing("sees an heir", |s| s.leader.is_some_and(|leader| leader != 1));
+            .standing("sees a new leader", |s| s.leader.is_some_and(|leader| leader != 1));
         assert_eq!(heir.await.voters, two);
         assert!(!cluster.nodes[&1].group.can_read(Instant::now()));
         cluster.kill(1).await;
@@ -293,7 +292,7 @@ fn a_node_whose_disk_fails_stops_and_another_leads() {
             let id = old.id;
             let next = 1 + id % 3;
             let heir = cluster.nodes[&next]
-                .standing("sees an heir", |s| s.leader.is_some_and(|leader| leader != id));
+                .standing("sees a new leader", |s| s.leader.is_some_and(|leader| leader != id));
             let heir = heir.await.leader.unwrap();
             cluster.nodes[&heir].standing("is ready", |s| s.is_ready).await;
             cluster.nodes[&heir].propose("after").await.unwrap();

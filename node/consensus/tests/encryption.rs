@@ -1,4 +1,4 @@
-//! The bus by TLS: who reads along, who does not belong here, and nodes that are changed one by one.
+//! Cluster bus TLS: eavesdropping, unauthenticated peers and rolling changes of the mode.
 
 #[path = "common/cluster.rs"]
 mod cluster;
@@ -16,9 +16,9 @@ use quoris_consensus::{Encryption, Secret, Tcp, Transport};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
-const SENTENCE: &str = "nobody else is to read this sentence";
+const SENTENCE: &str = "this payload must not be readable on the wire";
 
-/// TCP, with somebody who reads along what this end sends.
+/// A TCP transport that records all bytes sent.
 #[derive(Clone, Default)]
 struct Tapped(Arc<Mutex<Vec<u8>>>);
 
@@ -133,12 +133,12 @@ fn whoever_does_not_know_the_secret_is_not_even_heard() {
             stranger.world().peers.ping(9, 1, CLUSTER).await.unwrap_err();
         }
         let address = cluster.book.0.lock().unwrap()[&1];
-        // Neither by HTTP/2 nor by something that only begins like TLS.
+        // Both an HTTP/2 preface and a bogus TLS record are rejected.
         for words in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0x16; 100]] {
             let mut stranger = TcpStream::connect(address).await.unwrap();
             stranger.write_all(words).await.unwrap();
             let mut answer = Vec::new();
-            // It may be cut off before it has read everything.
+            // The connection may be reset during the read.
             let _ = stranger.read_to_end(&mut answer).await;
             assert!(answer.len() < 20, "an alert at most: {answer:?}");
         }

@@ -1,4 +1,4 @@
-//! Leadership that is given away while clients write.
+//! Leadership transfer under write load.
 
 #[path = "common/cluster.rs"]
 mod cluster;
@@ -62,7 +62,7 @@ fn who_holds_back_when_told_to_never_writes_in_vain() {
                     continue;
                 }
                 under_way.fetch_add(1, Ordering::Relaxed);
-                leader.propose(format!("{written}")).await.expect("it was allowed to");
+                leader.propose(format!("{written}")).await.expect("no transfer was in progress");
                 under_way.fetch_sub(1, Ordering::Relaxed);
                 written += 1;
             }

@@ -1,4 +1,4 @@
-//! What makes a read from the leader's memory wrong, one trap after the other.
+//! Leader leases: each test covers one way in which a local read could be stale.
 
 #[path = "common/cluster.rs"]
 mod cluster;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// A candidate that is not a node: asks for votes as it likes.
+/// A fake candidate that sends arbitrary vote requests.
 struct Candidate {
     client: RaftClient<Channel>,
     to: RaftId,
@@ -65,7 +65,7 @@ impl Candidate {
     }
 }
 
-/// Slow enough that a test is long done before an election.
+/// Timeouts long enough that a test finishes before an election starts.
 fn slow() -> Setup {
     Setup { timing: Timing::default().scaled(5.0), ..Setup::default() }
 }
@@ -80,7 +80,7 @@ fn a_restarted_node_elects_nobody_while_an_old_promise_may_last() {
         cluster.nodes[&follower].applied(1).await;
         let status = cluster.nodes[&follower].group.status();
         let term = status.standing.term;
-        // With the others gone, nobody renews the promise.
+        // With all nodes down, no leader renews the promise.
         for id in 1..=3 {
             cluster.kill(id).await;
         }
@@ -100,7 +100,7 @@ fn a_restarted_node_elects_nobody_while_an_old_promise_may_last() {
             }
         };
         assert!(started.elapsed() >= slow().timing.election_max);
-        assert!(reply.granted, "and then it votes like everybody");
+        assert!(reply.granted, "the node votes once the quarantine has ended");
     });
 }
 
@@ -153,15 +153,15 @@ fn a_transfer_ends_the_lease_before_anybody_is_told() {
         let term = old.group.term();
         let mut transfer = Box::pin(old.group.transfer_leader(heir));
         loop {
-            // While it is polled, no other task runs: nobody can have heard of what it does.
+            // No other task runs during this poll, so no follower can have been notified yet.
             assert!(futures::poll!(&mut transfer).is_pending());
             if !old.group.can_read(now) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
-            assert_eq!(cluster.nodes[&heir].group.term(), term, "it was told too early");
+            assert_eq!(cluster.nodes[&heir].group.term(), term, "the target was notified too early");
         }
-        assert!(!old.group.can_read(now), "not even for a request from before");
+        assert!(!old.group.can_read(now), "the lease is also invalid for earlier requests");
         transfer.await.unwrap();
         assert!(!old.group.can_read(now));
         let heir = &cluster.nodes[&heir];
@@ -214,7 +214,7 @@ fn a_leader_that_votes_for_another_has_no_lease() {
         assert!(leader.group.can_read(now));
         let status = leader.group.status();
         let mut candidate = Candidate::towards(&cluster.book, leader.id).await;
-        // Only an election that claims the leader's own blessing gets through.
+        // Only a vote request for a leadership transfer is granted.
         let term = status.standing.term;
         let reply = candidate.vote(term + 10, &status, false).await.unwrap();
         assert!(!reply.granted);
@@ -238,11 +238,11 @@ fn a_leader_without_followers_stops_answering_and_refuses_writes_unharmed() {
         let node = &cluster.nodes[&leader];
         let mut in_flight = Box::pin(node.propose("in flight"));
         assert!(futures::poll!(&mut in_flight).is_pending());
-        // Nobody acknowledges any more: the lease runs out, and for good.
+        // Without acknowledgments the lease expires and cannot be renewed.
         while node.group.renew_lease().await.is_ok() {}
         assert!(!node.group.can_read(Instant::now()));
         assert_eq!(node.propose("too late").await, Err(Outcome::NotAppended { leader: None }));
-        // What had been appended may yet be committed; stopping does not tell.
+        // The appended entry may still be committed, so its outcome is unknown.
         let ((), outcome) = tokio::join!(node.group.shutdown(), in_flight);
         assert_eq!(outcome, Err(Outcome::Unknown));
     });

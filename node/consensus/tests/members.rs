@@ -1,4 +1,4 @@
-//! Members that come, fail and go while a group writes.
+//! Membership changes and node failures under write load.
 
 #[path = "common/cluster.rs"]
 mod cluster;
@@ -9,7 +9,8 @@ use common::{Home, PATIENCE, Setup, run};
 use quoris_consensus::{RaftId, Wanted};
 use tokio::time::Instant;
 
-/// Has whoever leads take steps, and writes between them, until the group has these voters.
+/// Reconciles the membership on the current leader, with writes between the steps, until the group
+/// has these voters.
 async fn settle(cluster: &Cluster, voters: &[RaftId], written: &mut usize) {
     let wanted = Wanted { voters: voters.iter().copied().collect(), ..Wanted::default() };
     let settled = async {
@@ -18,14 +19,14 @@ async fn settle(cluster: &Cluster, voters: &[RaftId], written: &mut usize) {
             if wanted.is_met(&leader.group.watch().borrow()) {
                 return;
             }
-            // Another may lead by now, or a change be under way: then the next attempt will do.
+            // The leader may have changed or a change may be in progress. The loop retries.
             let _ = leader.group.approach(&wanted, Instant::now()).await;
             cluster.write(format!("{written}")).await;
             *written += 1;
         }
     };
     let settled = tokio::time::timeout(PATIENCE, settled).await;
-    settled.unwrap_or_else(|_| panic!("the group does not come to {voters:?}"));
+    settled.unwrap_or_else(|_| panic!("the group did not converge to {voters:?}"));
 }
 
 #[test]
@@ -52,7 +53,7 @@ fn a_group_grows_loses_replaces_and_shrinks_while_it_writes() {
         }
         let five: Vec<RaftId> = (1..=6).filter(|id| *id != dead).collect();
         settle(&cluster, &five, &mut written).await;
-        // Whoever leads now leaves, too.
+        // The current leader is removed too.
         let leader = cluster.leader().await.id;
         let last = five.iter().copied().find(|id| *id != leader).unwrap();
         settle(&cluster, &[last], &mut written).await;

@@ -1,7 +1,7 @@
-//! A node thread that is busy for a second keeps its office, and costs nobody
-//! else theirs. Here every node has a thread of its own, as processes do.
+//! A stalled node thread causes no election. Each node runs on its own thread here, as in
+//! production.
 
-#![expect(clippy::disallowed_methods, reason = "node threads, and what keeps them busy")]
+#![expect(clippy::disallowed_methods, reason = "the tests spawn node threads and block them")]
 
 mod common;
 
@@ -19,7 +19,7 @@ const STALL: Duration = Duration::from_millis(1500);
 
 enum Order {
     Initialize(BTreeSet<RaftId>),
-    /// Does nothing else for [`STALL`].
+    /// Blocks the node thread for [`STALL`].
     Stall(oneshot::Sender<()>),
     Write(oneshot::Sender<Result<LogPosition, Outcome>>),
 }
@@ -111,7 +111,7 @@ fn a_busy_leader_stays_leader() {
         leader.write().await.unwrap();
         let term = leader.standing.borrow().term;
         leader.stall().await;
-        // Its lease may have lapsed; it renews that, and goes on.
+        // The lease may have expired. The leader renews it and continues.
         while let Err(outcome) = leader.write().await {
             assert_eq!(outcome, Outcome::NotAppended { leader: None });
         }

@@ -16,7 +16,7 @@ use quoris_consensus::{GroupError, GroupHandle};
 use quoris_storage::disk::Fault;
 use quoris_storage::{OpenMode, read_file};
 
-/// A node that is alone and leads.
+/// Starts a single-node group and waits until the node leads.
 async fn alone(kept: u64) -> (Home, Node) {
     let home = Home::new(1, &Book::default(), &Setup { kept, ..Setup::default() });
     let node = home.start().await;
@@ -25,7 +25,7 @@ async fn alone(kept: u64) -> (Home, Node) {
     (home, node)
 }
 
-/// Has everything saved, and waits until the log was cut short as far as it will be.
+/// Takes a snapshot and waits for it. With `kept == 0`, also waits for the purge.
 async fn save(node: &Node, kept: u64) {
     let applied = node.group.status().applied;
     node.group.trigger_snapshot().await.unwrap();
@@ -36,7 +36,7 @@ async fn save(node: &Node, kept: u64) {
     }
 }
 
-/// Two snapshots with an entry before each, and one behind both.
+/// Creates a stopped node with two snapshots, one entry before each and one after both.
 async fn with_two_snapshots(kept: u64) -> Home {
     let (home, node) = alone(kept).await;
     for entry in ["one", "two"] {
@@ -86,12 +86,12 @@ fn a_log_that_does_not_reach_back_is_not_started_from() {
             let ledger = Rc::new(RefCell::new(Ledger::default()));
             let outcomes = Arc::new(|_, _| {});
             let started = GroupHandle::start(home.options(), ledger, outcomes, &home.world()).await;
-            let Err(GroupError::Gap(problem)) = started else { panic!("it must not start") };
+            let Err(GroupError::Gap(problem)) = started else { panic!("the group must not start") };
             assert!(problem.starts_with(&damaged.display().to_string()), "{problem}");
             assert!(problem.contains("does not reach back"), "{problem}");
             assert_eq!(files(&home), before);
         }
-        // With the right bytes, from wherever, it goes on.
+        // Flipping the bit again repairs the file, and the node starts.
         damage(&home);
         home.start().await.applied(3).await;
     });
@@ -135,9 +135,9 @@ fn a_full_disk_costs_a_snapshot_and_nothing_else() {
             tokio::task::yield_now().await;
         }
         assert!(node.group.saving().is_failing);
-        assert_eq!(files(&home), Vec::<PathBuf>::new(), "the log may need the room");
+        assert_eq!(files(&home), Vec::<PathBuf>::new(), "the partial file must be removed");
         node.propose("two").await.unwrap();
-        // Whoever asks does not wait until it would be tried again.
+        // An explicit request skips the retry backoff.
         save(&node, 0).await;
         assert!(!node.group.saving().is_failing);
         node.kill(&home).await;

@@ -1,5 +1,5 @@
-//! How soon a dead leader is replaced. Time is simulated, so that it can be measured: it passes only
-//! while everybody waits.
+//! Measures failover time after a leader crash. Time is simulated and advances only while all tasks
+//! are idle.
 
 mod common;
 
@@ -16,7 +16,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-/// One machine on which every node has a port. A closed one refuses.
+/// An in-memory network with one port per node. A closed port refuses connections.
 #[derive(Clone, Default)]
 struct Machine(Arc<Mutex<BTreeMap<SocketAddr, UnboundedSender<DuplexStream>>>>);
 
@@ -87,12 +87,12 @@ impl Cluster {
         }
     }
 
-    /// Kills the leader while all is quiet, and returns how long the others take to have another. If
-    /// `is_open`, somebody else listens at its port at once.
+    /// Kills the leader of an idle group and returns the time until another is ready. With
+    /// `is_open`, an unresponsive listener takes over its port immediately.
     async fn outage(&mut self, is_open: bool) -> Duration {
         let leader = self.leader().await;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(self.leader().await, leader, "nobody is elected without need");
+        assert_eq!(self.leader().await, leader, "no election happens while the leader is alive");
         let node = self.nodes.remove(&leader).unwrap();
         let begun = Instant::now();
         node.kill(&self.homes[&leader]).await;
@@ -117,10 +117,10 @@ fn a_closed_port_saves_the_time_beyond_the_lease() {
         let lease = election_max.saturating_sub(heartbeat * 2);
         for _ in 0..3 {
             let outage = cluster.outage(false).await;
-            assert!(outage >= lease, "somebody may have read from the old leader: {outage:?}");
+            assert!(outage >= lease, "a leader was elected before the lease expired: {outage:?}");
             assert!(outage < election_max + heartbeat, "{outage:?}");
             let outage = cluster.outage(true).await;
-            assert!(outage >= lease + election_min, "it may have been busy: {outage:?}");
+            assert!(outage >= lease + election_min, "an open port must not shorten the election timeout: {outage:?}");
         }
     });
 }

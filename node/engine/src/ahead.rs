@@ -1,15 +1,16 @@
-//! Fetches the memory that the next few commands will touch, before the first of them runs.
+//! Prefetches the memory that a group of commands will access, before the first of them runs.
 //!
-//! A command on a member of a big collection waits for memory up to eight times, each time for as
-//! long as a hundred instructions take:
+//! A command on a member of a large collection can take up to eight dependent cache misses, each as
+//! expensive as about a hundred instructions:
 //!
 //! ```text
-//! slot's table → bucket → entry → collection → its table → part of the index → bucket → record
+//! ```text
+//! slot table → bucket → entry → collection → its table → index segment → bucket → record
 //! ```
 //!
-//! So commands are looked at together, in rounds. Each round only asks for what the next one reads,
-//! and the processor fetches that for all of them at once. Nothing depends on what is found: an
-//! entry that shares seven bits of a hash with the key is as good as the key's own.
+//! Commands are therefore prefetched together, in rounds. Each round requests only the memory that
+//! the next round reads, so the CPU overlaps the misses of all commands. Results never depend on
+//! what is found, so keys are not compared: any entry that matches seven bits of the hash is used.
 
 use crate::command::{Args, Prepared};
 use crate::engine::Engine;
@@ -17,20 +18,20 @@ use crate::keyspace::{Entry, ValueRef};
 use crate::spec::Group;
 use crate::types::Search;
 
-/// How many commands are looked at together.
+/// Maximum number of commands prefetched together.
 pub const AHEAD: usize = 16;
 
-/// A command that is about to run.
+/// The key, and optionally the member, that a command is about to access.
 #[derive(Clone, Copy)]
 pub struct Upcoming<'a> {
     db: u16,
     key: Prepared,
-    /// The first member of a set, or field of a hash, that it names.
+    /// The first set member or hash field in the arguments.
     member: Option<&'a [u8]>,
 }
 
 impl<'a> Upcoming<'a> {
-    /// A command of a group with these words; `None` if nothing was computed ahead for it.
+    /// Returns `None` if `args` carries no precomputed key hash.
     #[inline]
     pub fn new(db: u16, group: Group, args: &Args<'a>) -> Option<Self> {
         let key = args.ready()?;
@@ -43,7 +44,7 @@ impl<'a> Upcoming<'a> {
 }
 
 impl Engine {
-    /// Asks for the memory that up to [`AHEAD`] commands will touch.
+    /// Prefetches the memory that up to [`PREFETCH_BATCH`] commands will access.
     pub fn prefetch(&self, upcoming: &[Option<Upcoming<'_>>]) {
         let databases = self.keyspace.database_count();
         let there = || upcoming.iter().flatten().filter(|it| it.db < databases);
@@ -64,7 +65,7 @@ impl Engine {
     }
 }
 
-/// The rounds inside of hashes and sets whose entries have been asked for.
+/// Runs the prefetch rounds inside hashes and sets whose entries were already prefetched.
 fn prefetch_inside(found: &[Option<(&Entry, &[u8])>]) {
     let found = || found.iter().flatten();
     found().for_each(|(entry, _)| entry.value().prefetch());
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
     use crate::{Interests, Rng, Seeds, Settings, Stamp};
 
-    /// A command on one of a few keys, whose type it may not be.
+    /// Returns a random command on one of eight keys, which may hold a different type.
     fn command(rng: &mut Rng) -> Vec<u8> {
         let key = format!("key:{}", rng.below(8));
         let member = format!("member:{}", rng.below(9000));
@@ -143,7 +144,7 @@ mod tests {
             apply(&mut together, &all);
         }
         let keys = one_by_one.keyspace().database(0).len();
-        assert!(keys > 4, "{keys} keys are left to be looked at");
+        assert!(keys > 4, "only {keys} keys remain");
         assert_eq!(one_by_one.digest(), together.digest());
     }
 }

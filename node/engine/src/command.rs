@@ -1,4 +1,4 @@
-//! A command: its declaration and its handler, and the table in which requests find it.
+//! Commands (specification and handler), their arguments, and the table that looks them up by name.
 
 use alloc::format;
 use alloc::string::String;
@@ -14,19 +14,19 @@ use crate::error::{CommandError, Result};
 use crate::slot::Slot;
 use crate::spec::{Begin, Categories, Find, Flags, Group, KeyAccess, Spec};
 
-/// A handler that cannot change anything.
+/// Handler of a read-only command.
 pub type ReadHandler = fn(&ReadCx<'_>, Args<'_>, &mut Writer<'_>) -> Result;
-/// A handler that runs inside an entry.
+/// Handler of a write command, which runs while a log entry is applied.
 pub type WriteHandler = fn(&mut WriteCx<'_>, Args<'_>, &mut Writer<'_>) -> Result;
 
 /// How a command runs.
 #[derive(Clone, Copy)]
 pub enum Run {
-    /// Answers from the applied state.
+    /// Reads the applied state without a log entry.
     Read(ReadHandler),
-    /// Goes through the log, and runs on every replica.
+    /// Is replicated through the log and runs on every replica.
     Write(WriteHandler),
-    /// Has subcommands, of which one runs.
+    /// Dispatches to one of these subcommands.
     Container(&'static [Command]),
     /// Runs in the node, outside the engine: connection, server and cluster commands.
     Node,
@@ -35,21 +35,19 @@ pub enum Run {
 /// A command or subcommand.
 #[derive(Clone, Copy)]
 pub struct Command {
-    /// Its declaration.
     pub spec: Spec,
-    /// Its handler.
     pub run: Run,
 }
 
 impl Command {
-    /// Whether it goes through the log.
+    /// Returns whether the command is replicated through the log.
     #[inline]
     pub const fn writes(&self) -> bool {
         matches!(self.run, Run::Write(_))
     }
 
-    /// The first key of a request that is meant, by its place and by what the command does with it.
-    /// Names that only have the place of a key are none.
+    /// Returns the index of the first key argument for which `predicate(index, access)` holds.
+    /// Arguments declared as `NOT_KEY` are skipped.
     #[inline]
     pub fn find_key(
         &self,
@@ -68,7 +66,7 @@ impl Command {
                 continue;
             }
             let mut words = Vec::new();
-            // A request that does not fit fails in the handler, with the handler's words.
+            // Malformed arguments are left for the handler to reject with its own error.
             let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
             let found = words.into_iter().find(|at| is_meant(*at, access));
             if found.is_some() {
@@ -78,8 +76,8 @@ impl Command {
         None
     }
 
-    /// What this request does with a key of which the declaration says `stated`, which has to allow for
-    /// all that the command can do.
+    /// Narrows the `declared` access to a key, which covers every form of the command, to the
+    /// access that these arguments need. For example, `SET` without `GET` does not read the key.
     pub fn access_by(&self, stated: KeyAccess, args: &Args<'_>) -> KeyAccess {
         let has = |word: &[u8]| args.from(2).any(|option| option.eq_ignore_ascii_case(word));
         match self.spec.name {
@@ -91,13 +89,13 @@ impl Command {
         }
     }
 
-    /// Its ACL categories: those of its group, its flags and what the declaration adds.
+    /// Returns the ACL categories implied by the group and flags, plus those declared explicitly.
     pub const fn categories(&self) -> Categories {
         let flags = self.spec.flags;
         let mut all = match self.run {
-            // What a container is about is said of its subcommands.
+            // A container's group category applies to its subcommands only.
             Run::Container(_) => self.spec.categories,
-            // SORT is about keys of some types and WAIT about a connection, not about keys as such.
+            // SORT belongs to the type categories and WAIT to @connection, not to @keyspace.
             _ if self.spec.categories.has(Categories::SORTED_SET)
                 || self.spec.categories.has(Categories::CONNECTION) =>
             {
@@ -106,9 +104,9 @@ impl Command {
             _ => self.spec.group.category().or(self.spec.categories),
         };
         all = match self.run {
-            // What a script does is not known of EVAL.
+            // A script may read or write, so EVAL is in neither category.
             _ if matches!(self.spec.group, Group::Scripting) => all,
-            // These look at nothing that is stored.
+            // These access no data.
             _ if matches!(self.spec.name.as_bytes(), b"help" | b"pfselftest") => all,
             Run::Write(_) => all.or(Categories::WRITE),
             Run::Read(_) => all.or(Categories::READ),
@@ -127,7 +125,7 @@ impl Command {
     }
 }
 
-/// The words of a request: word 0 is the command's name.
+/// The arguments of a request. Argument 0 is the command name.
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
     bytes: &'a [u8],
@@ -135,61 +133,58 @@ pub struct Args<'a> {
     prepared: Option<Prepared>,
 }
 
-/// Slot and hash of a key, computed when the request was parsed so that its memory could be
-/// prefetched, and used again when the request runs.
+/// Slot and hash of a key, computed at parse time for prefetching and reused during execution.
 #[derive(Clone, Copy, Debug)]
 pub struct Prepared {
-    /// Which word of the request is the key.
+    /// Index of the key among the arguments.
     pub word: u32,
-    /// Its slot.
     pub slot: Slot,
-    /// Its hash under the engine's seed.
+    /// Hash of the key under the engine's seed.
     pub hash: u64,
 }
 
 impl<'a> Args<'a> {
-    /// The words that `spans` cut out of `bytes`.
+    /// Creates the arguments from their `spans` within `bytes`.
     pub fn new(bytes: &'a [u8], spans: &'a [Span]) -> Self {
         Args { bytes, spans, prepared: None }
     }
 
-    /// The same words, with slot and hash of one key known.
+    /// Attaches the precomputed slot and hash of one key.
     #[must_use]
     pub fn prepared(mut self, prepared: Option<Prepared>) -> Self {
         self.prepared = prepared;
         self
     }
 
-    /// Slot and hash of a key, if they were computed ahead.
     #[inline]
     pub(crate) fn ready(&self) -> Option<Prepared> {
         self.prepared
     }
 
-    /// Slot and hash of word `index`, if they were computed ahead.
+    /// Returns the precomputed slot and hash if `bytes` is the very slice they were computed for.
     pub(crate) fn prepared_for(&self, bytes: &[u8]) -> Option<Prepared> {
         self.prepared.filter(|ready| core::ptr::eq(self.get(ready.word as usize), bytes))
     }
 
-    /// How many words there are, the name included.
+    /// Returns the number of arguments, including the command name.
     #[inline]
     #[allow(clippy::len_without_is_empty, reason = "a request has at least its name")]
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Word `index`. Panics beyond the end: the arity was checked.
+    /// Returns argument `index`. Panics if it is out of range; handlers rely on the arity check.
     #[inline]
     pub fn get(&self, index: usize) -> &'a [u8] {
         self.spans[index].of(self.bytes)
     }
 
-    /// Word `index`, if there is one.
     pub fn try_get(&self, index: usize) -> Option<&'a [u8]> {
         self.spans.get(index).map(|span| span.of(self.bytes))
     }
 
-    /// The whole request as it was received, if it stands in its bytes like that.
+    /// Returns the original RESP encoding of the request, if the underlying buffer holds exactly
+    /// these arguments as one array.
     pub(crate) fn encoded(&self) -> Option<&'a [u8]> {
         let (first, last) = (self.spans.first()?, self.spans.last()?);
         let head = self.bytes.strip_prefix(b"*").filter(|_| first.start > 0)?;
@@ -206,19 +201,19 @@ impl<'a> Args<'a> {
         request.ends_with(b"\r\n").then_some(request)
     }
 
-    /// The request that begins at word `index`.
+    /// Returns the nested request whose command name is argument `index`.
     #[must_use]
     pub fn behind(&self, index: usize) -> Args<'a> {
         Args { bytes: self.bytes, spans: &self.spans[index..], prepared: None }
     }
 
-    /// The words from `index` on.
+    /// Iterates over the arguments starting at `index`.
     pub fn from(&self, index: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let bytes = self.bytes;
         self.spans[index.min(self.spans.len())..].iter().map(move |span| span.of(bytes))
     }
 
-    /// The words at some places. Panics beyond the end.
+    /// Iterates over the arguments in `indexes`. Panics if the range is out of bounds.
     pub fn within(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let bytes = self.bytes;
         self.spans[places].iter().map(move |span| span.of(bytes))
@@ -234,25 +229,24 @@ impl core::ops::Index<usize> for Args<'_> {
     }
 }
 
-/// The number of a command in its table, for statistics and access rules.
+/// Index of a command in its table, used for statistics and ACLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommandId(pub u16);
 
-/// All commands by name. Names are compared without regard to case.
+/// Case-insensitive lookup table of commands.
 pub struct CommandTable {
     commands: Vec<&'static Command>,
-    /// Open addressing over the first sixteen bytes of the lower-cased name; 0 is an empty place,
-    /// otherwise the number of the command plus one.
+    /// Open-addressing table keyed by the first 16 bytes of the lowercase name. The value is the
+    /// command ID plus one, or 0 for an empty bucket.
     places: Vec<(u128, u16)>,
 }
 
 impl CommandTable {
-    /// A table of all commands of `families`.
     pub fn new(families: &[&'static [Command]]) -> Self {
         Self::of(families.iter().copied().flatten())
     }
 
-    /// A table of `commands`, numbered in the order given.
+    /// Creates a table that assigns IDs in iteration order.
     pub fn of(commands: impl IntoIterator<Item = &'static Command>) -> Self {
         let commands: Vec<&'static Command> = commands.into_iter().collect();
         let mut table = CommandTable {
@@ -270,7 +264,6 @@ impl CommandTable {
         table
     }
 
-    /// The command called `name`.
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<(CommandId, &'static Command)> {
         let packed = pack(name);
@@ -291,11 +284,11 @@ impl CommandTable {
         }
     }
 
-    /// The command or subcommand that a request names, if the request has enough words for it. The
-    /// number is that of the command, or of the container that holds the subcommand.
+    /// Resolves a request to its command or subcommand and checks the arity. For a subcommand, the
+    /// returned ID is that of its container.
     ///
     /// # Errors
-    /// Redis's texts for an unknown command or subcommand and for a wrong number of arguments.
+    /// Returns Redis's error for an unknown command or subcommand, or a wrong number of arguments.
     pub fn check(&self, args: &Args<'_>) -> Result<(CommandId, &'static Command)> {
         let Some((id, command)) = self.find(&args[0]) else { return Err(unknown(args)) };
         let Run::Container(subcommands) = command.run else {
@@ -317,8 +310,9 @@ impl CommandTable {
         Ok((id, found))
     }
 
-    /// Whether the key specifications of a request cover `word`. ACL and slot checks see only those
-    /// words, so a handler must not access any other as a key. Internal commands are exempt.
+    /// Returns whether the key specifications of a request cover argument `word`. ACL and slot
+    /// checks see only those arguments, so a handler must not access any other as a key. Internal
+    /// commands are exempt.
     pub(crate) fn declares_key(&self, args: &Args<'_>, word: usize) -> bool {
         let Ok((_, command)) = self.check(args) else { return false };
         let specs = command.spec.key_specs.iter().flatten();
@@ -326,12 +320,11 @@ impl CommandTable {
         command.spec.flags.has(Flags::INTERNAL) || located.any(|words| words.contains(word))
     }
 
-    /// The command with this number.
     pub fn get(&self, id: CommandId) -> &'static Command {
         self.commands[id.0 as usize]
     }
 
-    /// All commands, by number.
+    /// Iterates over all commands in ID order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &'static Command> {
         self.commands.iter().copied()
     }
@@ -344,7 +337,7 @@ impl CommandTable {
     }
 }
 
-/// `ERR unknown command …`, quoting the request's first words as Redis does.
+/// Builds `ERR unknown command …`, quoting the first arguments as Redis does.
 fn unknown(args: &Args<'_>) -> CommandError {
     let mut words = String::new();
     for word in args.from(1) {
@@ -360,7 +353,7 @@ fn unknown(args: &Args<'_>) -> CommandError {
     CommandError::text(format!("ERR unknown command '{name}'{quoted}{words}"))
 }
 
-/// The first sixteen bytes of a name, lower-cased, as one integer.
+/// Packs the first 16 bytes of a name, in lowercase, into an integer.
 #[inline]
 fn pack(name: &[u8]) -> u128 {
     let mut bytes = [0u8; 16];
@@ -372,7 +365,7 @@ fn pack(name: &[u8]) -> u128 {
     u128::from_le_bytes(bytes)
 }
 
-/// The subcommand of a container called `name`.
+/// Looks up a subcommand by name, ignoring case.
 pub fn find_subcommand(container: &'static [Command], name: &[u8]) -> Option<&'static Command> {
     container.iter().find(|sub| name.eq_ignore_ascii_case(sub.spec.name.as_bytes()))
 }

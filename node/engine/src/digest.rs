@@ -1,14 +1,14 @@
-//! Digests, by which replicas find out that they differ.
+//! State digests, which replicas compare to detect divergence.
 //!
-//! The digest of an entry covers its database, key, expiry, encoding and elements in their order:
-//! it is a hash of what a snapshot would hold. The digest of a slot is the sum of those of its
-//! entries, so that it depends on no order of keys and could be kept up to date entry by entry.
-//! What is local to a replica, the record of accesses, is left out; and so is the hash seed, so that
-//! clusters that went through the same can be compared. Scripts count as they stand in the cache,
-//! libraries of functions by their text.
+//! The digest of a keyspace entry is a hash of its snapshot record, so it covers the database, key,
+//! expiration time, encoding and elements in order. The digest of a slot is the sum of its entries'
+//! digests, which makes it independent of key order and would allow incremental updates. LRU/LFU
+//! metadata is local to a replica and is excluded. The hash seed is excluded too, so that clusters
+//! with the same history can be compared. The script cache and the source of function libraries are
+//! included.
 //!
-//! All of it at once takes as long as there are keys. A node that serves clients digests its state in
-//! steps, as it writes a snapshot: see [`Engine::begin_digest`]. Both come to the same.
+//! [`Engine::digest`] takes time proportional to the data set. A node that serves clients computes
+//! the same digest incrementally, like a snapshot; see [`Engine::begin_digest`].
 
 use alloc::vec::Vec;
 use core::hash::Hasher as _;
@@ -21,7 +21,7 @@ use crate::slot::Slot;
 use crate::snapshot::save_entry;
 
 impl Engine {
-    /// The digest of everything that replicas have to agree on.
+    /// Computes the digest of the whole replicated state in one blocking pass.
     pub fn digest(&self) -> u128 {
         let mut buffer = Vec::new();
         let mut sum = 0_u128;
@@ -33,7 +33,7 @@ impl Engine {
         conclude(sum, &self.digested_state())
     }
 
-    /// What the digest covers beside the keys.
+    /// Serializes the replicated state other than keys, as input to the digest.
     pub(crate) fn digested_state(&self) -> Vec<u8> {
         let mut state = self.last_stamp.now_ms.to_le_bytes().to_vec();
         self.scripting.save(&mut |name, value| {
@@ -55,7 +55,7 @@ impl Engine {
         state
     }
 
-    /// The digest of a slot in all databases; 0 if it is empty.
+    /// Computes the digest of a slot across all databases. An empty slot has digest 0.
     pub fn slot_digest(&self, slot: Slot) -> u128 {
         let mut buffer = Vec::new();
         let mut sum = 0_u128;
@@ -68,7 +68,7 @@ impl Engine {
     }
 }
 
-/// The digest of a state, from the sum of its entries' digests and the rest of it.
+/// Combines the sum of the entry digests with the remaining state.
 fn conclude(sum: u128, state: &[u8]) -> u128 {
     let mut hasher = SipHasher13::new();
     hasher.write(&sum.to_le_bytes());
@@ -76,7 +76,7 @@ fn conclude(sum: u128, state: &[u8]) -> u128 {
     hasher.finish128().as_u128()
 }
 
-/// The digest of an entry of a database; `buffer` is only memory to work in.
+/// Computes the digest of one keyspace entry. `buffer` is scratch space.
 pub(crate) fn entry_digest(db: u16, entry: &Entry, buffer: &mut Vec<u8>) -> u128 {
     buffer.clear();
     buffer.extend_from_slice(&db.to_le_bytes());
@@ -86,15 +86,15 @@ pub(crate) fn entry_digest(db: u16, entry: &Entry, buffer: &mut Vec<u8>) -> u128
     hasher.finish128().as_u128()
 }
 
-/// Sums up the digests of entries whose records are being written, possibly in pieces.
+/// Accumulates entry digests while their records are serialized, possibly in chunks.
 #[derive(Debug)]
 pub(crate) struct Summing {
-    /// What the digest covers beside the keys.
+    /// The replicated state other than keys.
     state: Vec<u8>,
     sum: u128,
-    /// That of the record that is being written.
+    /// Hashes the current record.
     hasher: SipHasher13,
-    /// Where in the buffer its bytes begin that have not been hashed.
+    /// Offset of the first byte in the buffer that has not been hashed.
     from: usize,
 }
 
@@ -103,27 +103,27 @@ impl Summing {
         Summing { state, sum: 0, hasher: SipHasher13::new(), from: 0 }
     }
 
-    /// A record begins behind what is in the buffer.
+    /// Starts a record at the current end of `buffer`.
     pub(crate) fn open(&mut self, db: u16, buffer: &[u8]) {
         self.hasher = SipHasher13::new();
         self.hasher.write(&db.to_le_bytes());
         self.from = buffer.len();
     }
 
-    /// It ends with the buffer.
+    /// Finishes the record at the current end of `buffer`.
     pub(crate) fn close(&mut self, buffer: &[u8]) {
         self.hasher.write(&buffer[self.from..]);
         self.from = buffer.len();
         self.sum = self.sum.wrapping_add(self.hasher.finish128().as_u128());
     }
 
-    /// The buffer is about to be emptied.
+    /// Hashes the pending bytes. Must be called before `buffer` is cleared.
     pub(crate) fn take(&mut self, buffer: &[u8]) {
         self.hasher.write(&buffer[self.from..]);
         self.from = 0;
     }
 
-    /// The digest of the whole state, once every record has been written.
+    /// Returns the digest of the whole state. Valid once every record has been written.
     pub(crate) fn digest(&self) -> u128 {
         conclude(self.sum, &self.state)
     }

@@ -1,4 +1,4 @@
-//! What the world outside should do after an entry or a command: returned, never performed.
+//! Side effects of applying a log entry. The engine returns them and the caller carries them out.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -6,14 +6,14 @@ use alloc::vec::Vec;
 use crate::keyspace::{Garbage, Key};
 use crate::propagation::{Notes, Told};
 
-/// Which effects somebody outside waits for; the others are not even collected.
+/// Selects the optional effects that the caller needs. The others are not collected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Interests {
-    /// Keys that were written: blocked clients, `WATCH`, client-side caches.
+    /// Modified keys, for blocked clients, `WATCH` and client-side caching.
     pub touched: bool,
     /// Keyspace notifications, any class.
     pub notifications: bool,
-    /// Keys that scripts read: client-side caches.
+    /// Keys read by scripts, for client-side caching.
     pub script_reads: bool,
 }
 
@@ -60,105 +60,96 @@ impl EventClass {
     }
 }
 
-/// One thing that happened.
+/// A side effect for the caller to handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// A key's value changed, or the key went away.
+    /// A key was modified or deleted.
     Touched {
-        /// Database number.
         db: u16,
-        /// The key.
         key: Vec<u8>,
     },
-    /// Who waits for a key has an answer, although its value is what it was.
+    /// Clients blocked on a key can be answered, although its value did not change.
     Ready {
-        /// Database number.
         db: u16,
-        /// The key.
         key: Vec<u8>,
     },
     /// A keyspace notification.
     Notify {
-        /// Its class.
         class: EventClass,
-        /// Its name (`hset`, `del`, …).
+        /// Event name (`hset`, `del`, …).
         event: &'static str,
-        /// Database number.
         db: u16,
-        /// The key.
         key: Vec<u8>,
     },
     /// A message for subscribers, published by a script.
     Publish {
-        /// The channel.
         channel: Vec<u8>,
-        /// The message.
         message: Vec<u8>,
-        /// Whether it is a channel of a slot (`SPUBLISH`).
+        /// Whether this is a shard channel (`SPUBLISH`).
         sharded: bool,
     },
-    /// A whole database was emptied or exchanged; `None` means all of them.
+    /// A database was flushed or swapped.
     Flushed {
-        /// Database number.
+        /// `None` means all databases.
         db: Option<u16>,
     },
     /// The replicated settings changed.
     Settings,
-    /// The functions have become those of a record of the cluster, or it was noted who has asked
-    /// for them.
+    /// The function libraries were synchronized with a cluster-wide record, or the request that
+    /// asked for them was recorded.
     Functions,
-    /// Replicas are to compare their states as they are after this entry.
+    /// Replicas must compare their state digests as of this entry.
     Verify,
-    /// The [`Feed`](crate::Feed) has begun or ended.
+    /// The [`ReplicationStream`](crate::ReplicationStream) started or stopped.
     Feed,
-    /// Slots are served that were not, or the other way round; what was in some may be gone. Their keys
-    /// are not announced one by one: whoever watches or caches one in a slot that is not served any more
-    /// ([`SlotStates::serves`](crate::SlotStates::serves)) has to take it for changed. Whoever runs the
-    /// engine has to call [`Engine::purge`](crate::Engine::purge) from now on until it has nothing left
-    /// to do.
+    /// The set of served slots changed, and the keys of some slots may have been dropped. These
+    /// keys are not reported individually: the caller must treat every watched or tracked key in a
+    /// slot that is no longer served ([`SlotStates::serves`](crate::SlotStates::serves)) as
+    /// modified. It must also call [`Engine::purge`](crate::Engine::purge) until no work remains.
     Slots,
 }
 
-/// Everything that an entry brought about.
+/// All effects and statistics of one applied log entry.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// What was asked for by the [`Interests`].
+    /// The effects in order of occurrence, filtered by [`Interests`].
     pub list: Vec<Effect>,
     /// How many changes the entry made (`rdb_changes_since_last_save`).
     pub changes: u64,
-    /// How many keys it removed because their time had come.
+    /// Number of keys that expired.
     pub expired: u64,
-    /// How many keys it removed to make room for others.
+    /// Number of keys that were evicted.
     pub evicted: u64,
-    /// How many fields of hashes it removed because their time had come.
+    /// Number of hash fields that expired.
     pub expired_fields: u64,
-    /// What it removed and takes long to drop: to be dropped where nobody waits for it.
+    /// Removed values that are slow to free. The caller should drop them off the node thread.
     pub garbage: Vec<Garbage>,
-    /// The same for replicas of another kind, if there are any.
+    /// The entry's changes, encoded as commands for Redis replicas.
     pub told: Told,
-    /// The command at which a [replay](crate::REPLAY) has stopped, and its error.
+    /// The command at which a [replay](crate::REPLAY) stopped, and its error.
     pub replay_error: Option<String>,
-    /// Bytes that it charged to its budget; see [`crate::growth`].
+    /// Bytes charged to the entry's budget; see [`crate::growth`].
     pub charged: u64,
     /// The shard's running total of charged bytes before the entry.
     pub(crate) charged_before: u64,
-    /// Bytes left in its budget, if it has one.
+    /// Bytes left in the entry's budget, if it has one.
     pub(crate) budget: Option<u64>,
     /// The memory limit of its scripts in bytes, if the leader has set one.
     pub(crate) script_memory_limit: Option<usize>,
-    /// The time to which the entry set the shard's time back, if it did.
+    /// The new shard time, if the entry set the clock back.
     pub time_reset_ms: Option<u64>,
     pub(crate) notes: Notes,
-    /// The keys that the command that ran last has read, if it is a script.
+    /// The keys read by the last command, if it was a script.
     pub(crate) script_reads: Vec<Vec<u8>>,
-    /// The command that ran last would have waited, had it been allowed to.
+    /// The last command would have blocked if blocking were allowed.
     pub(crate) found_nothing: bool,
-    /// It is a script that has been given up, because it asks for what only a node knows.
+    /// The last command was a script that was aborted because it needs node-local information.
     pub(crate) asks_node: bool,
 }
 
 impl Effects {
-    /// Has a feed begin behind the entry if there is none, or ends the one that there is.
+    /// Starts a replication stream after this entry (`Some`) or stops it (`None`). Does nothing if
+    /// the stream is already in that state.
     pub(crate) fn turn_feed(&mut self, name: Option<String>) {
         if name.is_some() != self.told.is_on() {
             self.told.turn(name);
@@ -166,7 +157,7 @@ impl Effects {
         }
     }
 
-    /// Adds a keyspace notification, which somebody waits for.
+    /// Adds a keyspace notification. The caller checks [`Interests::notifications`].
     pub(crate) fn notify(
         &mut self,
         class: EventClass,

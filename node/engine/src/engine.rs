@@ -1,4 +1,4 @@
-//! Applies entries and answers reads.
+//! The [`Engine`]: applies log entries and executes reads.
 
 use core::cell::RefCell;
 
@@ -27,23 +27,24 @@ use crate::spec::Group;
 use crate::version::VERSION;
 use crate::work::Work;
 
-/// What the leader decided for an entry, so that every replica decides the same.
+/// The nondeterministic inputs of a log entry. The leader chooses them, so every replica uses the
+/// same values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
-    /// The time for everything in the entry, in milliseconds since the Unix epoch. A time earlier
-    /// than that of the previous entry counts as that entry's.
+    /// The current time for all commands in the entry, in milliseconds since the Unix epoch. It is
+    /// raised to the previous entry's time if it is earlier.
     pub now_ms: u64,
     /// The seed of every random choice in the entry.
     pub seed: u64,
-    /// Which revision of behaviour applies, up to [`VERSION`], so that a rolling upgrade cannot make
-    /// replicas diverge.
+    /// The engine version whose behavior applies, at most [`VERSION`]. It keeps replicas from
+    /// diverging during a rolling upgrade.
     pub engine_version: u32,
 }
 
-/// The random values that a cluster draws once, when it is made.
+/// Random values generated once, when the cluster is created.
 #[derive(Clone, Copy, Debug)]
 pub struct Seeds {
-    /// Keys the hash function against flooding.
+    /// Secret key of the hash function, which prevents hash flooding.
     pub hash: [u8; 16],
 }
 
@@ -57,18 +58,18 @@ pub struct Engine {
     pub(crate) scripting: Scripting,
     table: CommandTable,
     pub(crate) lookups: Lookups,
-    /// The snapshot that is being written.
+    /// The snapshot in progress.
     pub(crate) writing: Option<Writing>,
-    /// What servers of another kind are told, if any follow.
+    /// State of the replication stream for Redis replicas, if it is enabled.
     pub(crate) feed: Option<Feed>,
-    /// The term of the leader whose entries are applied.
+    /// Raft term of the entries being applied.
     term: u64,
-    /// The slots that are being sent to other shards, by job.
+    /// Outgoing slot migrations, by job ID.
     pub(crate) exports: BTreeMap<[u8; 20], Export>,
 }
 
 impl Engine {
-    /// An empty engine.
+    /// Creates an empty engine.
     pub fn new(settings: Settings, seeds: Seeds) -> Self {
         Engine {
             keyspace: Keyspace::new(settings.databases, KeyHasher::new(seeds.hash)),
@@ -85,23 +86,24 @@ impl Engine {
         }
     }
 
-    /// Gives the engine what runs its scripts; without it, scripts are refused.
+    /// Installs the Lua runtime. Without one, scripts are rejected.
     pub fn set_script_host(&mut self, host: Box<dyn ScriptHost>) {
         self.scripting.set_host(host);
     }
 
-    /// Tells the engine of the node that its scripts run in.
+    /// Installs the callbacks through which running scripts reach the node.
     pub fn set_attendant(&mut self, attendant: Rc<dyn Attendant>) {
         self.scripting.attendant = Some(attendant);
     }
 
-    /// Tells the engine of all commands that there are, those of the node among them, because the rights
-    /// of a script's caller may be about any.
+    /// Installs the catalog of all commands, including those outside the engine, because the ACL
+    /// rules of a script's caller can refer to any of them.
     pub fn set_catalogue(&mut self, catalogue: Rc<Catalogue>) {
         self.scripting.set_catalogue(catalogue);
     }
 
-    /// Takes the host of scripts from another engine, which this one replaces.
+    /// Takes over the Lua runtime, hooks and command catalog from the engine that this one
+    /// replaces.
     pub fn inherit_script_host(&mut self, from: &mut Engine) {
         self.scripting.attendant = from.scripting.attendant.take();
         self.scripting.set_catalogue(from.scripting.catalogue());
@@ -110,48 +112,46 @@ impl Engine {
         }
     }
 
-    /// All that it holds, to be dropped where nobody waits for it.
+    /// Returns the engine's data so that it can be dropped off the node thread.
     pub fn into_garbage(self) -> Garbage {
         self.keyspace.into_garbage()
     }
 
-    /// The commands that the engine itself runs.
+    /// Returns the table of commands that the engine implements.
     pub fn table(&self) -> &CommandTable {
         &self.table
     }
 
-    /// The keyspace, for statistics, listings and digests.
     pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }
 
-    /// Allocates some entries anew, which changes nothing of the state. Returns how many, or nothing at
-    /// the end of the walk.
+    /// Runs one step of active defragmentation, which reallocates entries without changing the
+    /// state. Returns the number of entries moved, or `None` when the pass is complete.
     pub fn defragment(&mut self, place: &mut DefragPlace, work: &mut Work) -> Option<usize> {
         self.keyspace.defragment(place, work)
     }
 
-    /// How often reads found their key since the engine was made.
+    /// Returns the keyspace hit and miss counters since the engine was created.
     pub fn lookups(&self) -> &Lookups {
         &self.lookups
     }
 
-    /// Replicated settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// The stamp of the last entry.
+    /// Returns the stamp of the last applied entry.
     pub fn last_stamp(&self) -> Stamp {
         self.last_stamp
     }
 
-    /// Answers a command that cannot change anything.
+    /// Executes a read-only command and writes its reply.
     ///
-    /// A time in `at` before the last applied stamp counts as that stamp's. An error is written as the reply, and returned for statistics.
+    /// Times in `at` that are earlier than the last applied stamp are raised to it.
     ///
     /// # Errors
-    /// The client's mistake.
+    /// Returns the command's error for statistics. It has also been written to `reply`.
     pub fn read(
         &self,
         at: ReadAt,
@@ -160,7 +160,7 @@ impl Engine {
         reply: &mut Writer<'_>,
     ) -> Result {
         let mark = reply.mark();
-        // It could be selected while there were more of them.
+        // The database may have been selected before `databases` was lowered.
         if at.db >= self.keyspace.database_count() {
             return answer(Err(DB_OUT_OF_RANGE), mark, reply);
         }
@@ -187,26 +187,27 @@ impl Engine {
             in_script: false,
         };
         let Run::Read(handler) = command.run else {
-            unreachable!("only reading commands are routed here");
+            unreachable!("only read commands are routed here");
         };
         let outcome = handler(&cx, args, reply);
         answer(if reply.is_truncated() { Err(REPLY_TOO_LARGE) } else { outcome }, mark, reply)
     }
 
-    /// Forgets the scripts that were brought to this node only: it begins to lead its shard, whose
-    /// scripts are those that the log has.
+    /// Drops the scripts that are cached on this node only. Called when the node becomes leader,
+    /// whose script cache must match the log.
     pub fn forget_scripts_of_reads(&self) {
         self.scripting.seen_by_reads.take();
     }
 
-    /// Whether a request to run a script or function, which has a reading counterpart (`EVAL_RO`),
-    /// can run as that: what it names states that it never writes.
+    /// Returns whether the script or function named by the request declares `no-writes`, so that it
+    /// can run as the read-only variant of the command (such as `EVAL_RO`).
     pub fn is_reading_script(&self, command: &Command, args: &Args<'_>) -> bool {
         self.scripting.states_no_writes(command.spec.name, &args[1])
     }
 
-    /// From here on the keys that scripts read outside an entry are noted, if they are wanted.
-    /// `because`: why they run there. `caller`: whom they run for, unless that may do everything.
+    /// Prepares for scripts that run outside a log entry. The keys they read are recorded if
+    /// `track_keys` is set. `reason` is why they run as reads, and `caller` is the ACL user to
+    /// check, or `None` if unrestricted.
     pub fn begin_script_reads(
         &self,
         are_wanted: bool,
@@ -216,30 +217,30 @@ impl Engine {
         self.scripting.reads.begin(are_wanted, because, caller);
     }
 
-    /// The keys that have been noted. None are from here on.
+    /// Stops recording and returns the keys that scripts read.
     pub fn end_script_reads(&self) -> Vec<Vec<u8>> {
         self.scripting.reads.end()
     }
 
-    /// Slot and hash of a key, for [`Args::prepared`] and for prefetching.
+    /// Computes the slot and hash of a key, for [`Args::with_prepared_key`] and prefetching.
     #[inline]
     pub fn prepare(&self, word: usize, key: &[u8]) -> Prepared {
         let Key { slot, hash, .. } = self.keyspace.key(key);
         Prepared { word: word as u32, slot, hash }
     }
 
-    /// What servers of another kind are told, if any follow.
+    /// Returns the state of the replication stream for Redis replicas, if it is enabled.
     pub fn feed(&self) -> Option<&Feed> {
         self.feed.as_ref()
     }
 
-    /// The entries that follow are of a leader of this term.
+    /// Sets the Raft term of the entries that follow.
     #[inline]
     pub fn enter_term(&mut self, term: u64) {
         self.term = term;
     }
 
-    /// Opens an entry. Its commands run in the order of the calls.
+    /// Starts applying a log entry. Its commands run in call order.
     pub fn begin(&mut self, stamp: Stamp, interests: Interests) -> Applying<'_> {
         self.scripting.callers.forget();
         self.last_stamp = Stamp { now_ms: stamp.now_ms.max(self.last_stamp.now_ms), ..stamp };
@@ -254,14 +255,14 @@ impl Engine {
         self.resume(Suspended { rng: Rng::new(stamp.seed), effects, interests })
     }
 
-    /// Goes on with the entry that was suspended last.
+    /// Continues the most recently suspended entry.
     pub fn resume(&mut self, suspended: Suspended) -> Applying<'_> {
         let Suspended { rng, effects, interests } = suspended;
         Applying { now_ms: self.last_stamp.now_ms, engine: self, rng, effects, interests }
     }
 
-    /// How many elements there are at a key, as of the last stamp, and which group of commands can
-    /// wait for them.
+    /// Returns the command group and length of the list or sorted set at `key`, as of the last
+    /// stamp. Used to serve blocked clients.
     pub fn elements_to_pop(&self, db: u16, key: &[u8]) -> Option<(Group, usize)> {
         if !matches!(self.key_state(db, key, 0), KeyState::Live { .. }) {
             return None;
@@ -274,10 +275,10 @@ impl Engine {
         }
     }
 
-    /// Whether a key that is there holds this string.
+    /// Returns whether `key` holds the string `text`. Ignores expiration.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn holds_string(&self, db: u16, key: &[u8], text: &[u8]) -> Result<bool> {
         match self.keyspace.database(db).get(&self.keyspace.key(key)).map(Entry::value) {
             None => Ok(false),
@@ -286,8 +287,7 @@ impl Engine {
         }
     }
 
-    /// What there is under a key at `now_ms`; a time before the last applied stamp counts as that
-    /// stamp's.
+    /// Returns the state of a key at `now_ms`, or at the last applied stamp if that is later.
     pub fn key_state(&self, db: u16, key: &[u8], now_ms: u64) -> KeyState {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
         match self.keyspace.database(db).get(&self.keyspace.key(key)) {
@@ -300,46 +300,44 @@ impl Engine {
     }
 }
 
-/// What there is under a key, beside its value.
+/// Whether a key exists, and whether it has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
-    /// Nothing.
     Missing,
-    /// A value whose time is over, but whose removal has not been decided yet.
+    /// The expiration time has passed, but no log entry has deleted the key yet.
     Expired,
-    /// A value.
     Live {
-        /// When it expires, in milliseconds since the Unix epoch.
+        /// Expiration time in milliseconds since the Unix epoch.
         expire_at_ms: Option<u64>,
     },
 }
 
-/// The circumstances of a read outside an entry.
+/// Parameters of a read that runs outside a log entry.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadAt {
-    /// The selected database, which exists.
+    /// The selected database.
     pub db: u16,
     /// The reader's clock, in milliseconds since the Unix epoch. Determines remaining and idle times,
     /// but not which keys are visible.
     pub now_ms: u64,
-    /// Keys, fields and members whose deadline is at or before this time are hidden. Zero selects the
+    /// Keys, fields and members that expire at or before this time are hidden. Zero selects the
     /// last applied stamp, the only time at which an expiry can no longer be undone.
     pub expiry_ms: u64,
-    /// Seeds random choices of the reply.
+    /// Seed for commands with random replies.
     pub seed: u64,
-    /// Whether it counts as a use of the keys.
+    /// Whether the read updates the keys' LRU/LFU metadata.
     pub touches: bool,
 }
 
-/// An entry whose commands pause, so that somebody else can look at the engine.
-#[must_use = "the entry has to be finished"]
+/// A partly applied entry that has released its borrow of the engine.
+#[must_use = "the entry must be resumed and finished"]
 pub struct Suspended {
     rng: Rng,
     effects: Effects,
     interests: Interests,
 }
 
-/// An entry that is being applied.
+/// Executes the commands of one log entry. Created by [`Engine::begin`].
 pub struct Applying<'e> {
     engine: &'e mut Engine,
     /// See [`WriteCx::now_ms`].
@@ -350,10 +348,10 @@ pub struct Applying<'e> {
 }
 
 impl Applying<'_> {
-    /// Runs one writing command and writes its reply.
+    /// Executes one write command and writes its reply.
     ///
     /// # Errors
-    /// The client's mistake, which has been written as the reply too.
+    /// Returns the command's error, which has also been written to `reply`.
     pub fn run(
         &mut self,
         db: u16,
@@ -399,54 +397,54 @@ impl Applying<'_> {
         self.effects.replay_error = Some(reason);
     }
 
-    /// What runs until [`Applying::end_together`] happens at once for replicas of another kind.
+    /// Starts a group of commands that Redis replicas must apply atomically.
+    /// [`EntryApplier::end_atomic`] ends it.
     pub fn begin_together(&mut self) {
         if self.effects.told.is_on() {
             self.effects.told.open();
         }
     }
 
-    /// See [`Applying::begin_together`].
+    /// Ends the group started by [`EntryApplier::begin_atomic`].
     pub fn end_together(&mut self) {
         if self.effects.told.is_on() {
             propagation::close(&mut self.cx(0));
         }
     }
 
-    /// Whether the command that ran last can wait for its keys and has found nothing in them.
+    /// Returns whether the last command was a blocking command that found no data.
     pub fn found_nothing(&self) -> bool {
         self.effects.found_nothing
     }
 
-    /// Whether the command that ran last is a script that has to run as a read instead: it has changed
-    /// nothing, and asks for what only the node knows.
+    /// Returns whether the last command was a script that must be rerun as a read, because it
+    /// changed nothing and needs node-local information.
     pub fn asks_node(&self) -> bool {
         self.effects.asks_node
     }
 
-    /// The keys that the command that ran last has read, if it is a script and somebody asked for
-    /// them ([`Interests::script_reads`]).
+    /// Returns the keys read by the last command, if it was a script and
+    /// [`Interests::script_reads`] is set.
     #[inline]
     pub fn script_reads(&self) -> &[Vec<u8>] {
         &self.effects.script_reads
     }
 
-    /// The engine, as it is at this point of the entry.
+    /// Returns the engine, including the changes made so far by this entry.
     #[inline]
     pub fn engine(&self) -> &Engine {
         self.engine
     }
 
-    /// How many effects there are so far.
     #[inline]
     pub fn effect_count(&self) -> usize {
         self.effects.list.len()
     }
 
-    /// Answers a read that rides along with the entry without being part of it.
+    /// Executes a read at this point of the entry. The read is not part of the log.
     ///
     /// # Errors
-    /// The client's mistake, which has been written as the reply too.
+    /// Returns the command's error, which has also been written to `reply`.
     pub fn read(
         &self,
         at: ReadAt,
@@ -457,12 +455,12 @@ impl Applying<'_> {
         self.engine.read(at, command, args, reply)
     }
 
-    /// Lets go of the engine for a moment. Nothing may be applied before [`Engine::resume`].
+    /// Releases the engine temporarily. Nothing may be applied before [`Engine::resume`].
     pub fn suspend(self) -> Suspended {
         Suspended { rng: self.rng, effects: self.effects, interests: self.interests }
     }
 
-    /// Closes the entry.
+    /// Completes the entry and returns its effects.
     pub fn finish(mut self) -> Effects {
         self.engine.charged_bytes += self.effects.charged;
         self.effects.garbage = self.engine.keyspace.take_garbage();
@@ -476,7 +474,7 @@ impl Applying<'_> {
 }
 
 impl Engine {
-    /// The command or subcommand that a request names.
+    /// Resolves a request to its command or subcommand, without checking the arity.
     pub fn resolve(&self, args: &Args<'_>) -> Option<&'static Command> {
         let (_, command) = self.table.find(&args[0])?;
         match command.run {
@@ -486,7 +484,7 @@ impl Engine {
     }
 }
 
-/// Replaces whatever a failed handler has written by its error.
+/// If the handler failed, replaces its partial reply with the error.
 fn answer(outcome: Result, mark: usize, reply: &mut Writer<'_>) -> Result {
     if let Err(error) = &outcome {
         reply.rewind(mark);

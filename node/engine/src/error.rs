@@ -1,26 +1,26 @@
-//! Every error text that a data command can answer with, word for word Redis's.
+//! Error replies shared by the data commands.
 //!
-//! Clients and libraries match on these texts, so each stands here once and nowhere else.
+//! Clients match on these texts, so they are identical to Redis's wherever Redis has the same
+//! error, and each is declared once.
 
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
 
-/// What a handler returns.
 pub type Result<T = (), E = CommandError> = core::result::Result<T, E>;
 
-/// The client's mistake: its text goes out as an error reply and nothing has changed.
+/// An error reply. A handler that returns one must not have changed any state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandError(Cow<'static, str>);
 
 impl CommandError {
-    /// An error with the given text, which begins with its code.
+    /// Creates an error from a static message that starts with the error code.
     pub const fn fixed(text: &'static str) -> Self {
         CommandError(Cow::Borrowed(text))
     }
 
-    /// An error whose text quotes the request.
+    /// Creates an error from a formatted message that starts with the error code.
     pub fn text(text: String) -> Self {
         CommandError(Cow::Owned(text))
     }
@@ -37,8 +37,8 @@ impl CommandError {
         Self::text(format!("ERR unknown subcommand '{word}'. Try {container} HELP."))
     }
 
-    /// What a container answers to words that fit no subcommand's grammar; `container` is its name in
-    /// upper case.
+    /// The error for arguments that match no subcommand's syntax; `container` is the upper-case
+    /// name of the command.
     pub fn bad_subcommand(container: &str, word: &[u8]) -> Self {
         let word = quoted(word);
         Self::text(format!(
@@ -51,18 +51,18 @@ impl CommandError {
         Self::text(format!("ERR invalid expire time in '{name}' command"))
     }
 
-    /// The text, beginning with its code.
+    /// Returns the message, including the error code.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The first word of the text: `ERR`, `WRONGTYPE`, … as `INFO errorstats` counts them.
+    /// Returns the error code (`ERR`, `WRONGTYPE`, …), as counted by `INFO errorstats`.
     pub fn code(&self) -> &str {
         self.0.split(' ').next().unwrap_or_default()
     }
 }
 
-/// What Redis repeats of a word: 128 bytes at most, and none from the first zero on.
+/// Truncates an argument for an error message as Redis does: at 128 bytes or the first NUL.
 fn quoted(word: &[u8]) -> Cow<'_, str> {
     let end = word.iter().take(128).position(|byte| *byte == 0);
     String::from_utf8_lossy(&word[..end.unwrap_or(word.len().min(128))])
@@ -83,13 +83,13 @@ macro_rules! errors {
 }
 
 errors! {
-    /// The key holds another type than the command works on.
+    /// The key holds a different type than the command expects.
     WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value";
     /// The options do not fit the command's grammar.
     SYNTAX = "ERR syntax error";
     /// An argument or a stored value is not a 64-bit integer.
     NOT_INTEGER = "ERR value is not an integer or out of range";
-    /// An argument is an integer beyond 32 bits where a small one is wanted.
+    /// An integer argument does not fit in 32 bits.
     NOT_INT32 = "ERR value is out of range, value must between -2147483648 and 2147483647";
     /// An argument is not an integer of the range that the command accepts.
     OUT_OF_RANGE = "ERR value is out of range";
@@ -113,19 +113,18 @@ errors! {
     SAME_OBJECT = "ERR source and destination objects are the same";
     /// A database number that does not exist.
     DB_OUT_OF_RANGE = "ERR DB index is out of range";
-    /// A timeout in seconds that is no number.
+    /// A timeout in seconds is not a number.
     TIMEOUT_NOT_FLOAT = "ERR timeout is not a float or out of range";
-    /// A timeout in milliseconds that is no number.
+    /// A timeout in milliseconds is not an integer.
     TIMEOUT_NOT_INTEGER = "ERR timeout is not an integer or out of range";
-    /// A timeout before now.
     TIMEOUT_NEGATIVE = "ERR timeout is negative";
-    /// A timeout that ends after all times that can be told.
+    /// A timeout overflows when added to the current time.
     TIMEOUT_OUT_OF_RANGE = "ERR timeout is out of range";
-    /// There is no room for more, and nothing may make room.
+    /// `maxmemory` is reached and nothing can be evicted.
     OUT_OF_MEMORY = "OOM command not allowed when used memory > 'maxmemory'.";
     /// The reply to a read does not fit in the memory that the process has left.
     REPLY_TOO_LARGE = "OOM the reply exceeds the memory available to this node";
-    /// A slot is on its way from one shard to another.
+    /// The slot is being migrated to another shard.
     SLOT_MOVES = "TRYAGAIN The slot is moving to another shard";
     /// A scan cursor that is not a number.
     INVALID_CURSOR = "ERR invalid cursor";

@@ -1,9 +1,9 @@
-//! What a leader proposes to remove because there is no room for more.
+//! Selects keys to evict when `maxmemory` is reached.
 //!
-//! To know which key was used longest ago would take a list of all of them in that order. Instead some
-//! are drawn, and of those the best go. How often a key is used is known to nobody but the node that
-//! answers for it, so the choice is the leader's; it becomes an entry (`quoris.evict`), and that is the
-//! same for all.
+//! Exact LRU would need an ordered list of all keys, so this samples keys and evicts the best
+//! candidates, as Redis does. Access times and frequencies are known only to the node that serves
+//! the reads. The leader therefore selects the victims and proposes a `quoris.evict` entry, which
+//! every replica applies identically.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -15,39 +15,37 @@ use crate::keyspace::{Database, Entry, Rank, keep_last};
 use crate::rng::Rng;
 use crate::work::Work;
 
-/// So many keys are compared at a time, so that a few of them can be the best.
+/// Number of keys sampled per round. Large enough to yield several victims.
 const DRAWN: usize = 64;
-/// So many that may go are looked at for each that does.
+/// Number of shortlisted candidates compared per victim.
 const COMPARED: usize = 2;
-/// Where there are more, the order among them is found out.
+/// With more shortlisted candidates per victim than this, all are sorted and their ranks updated.
 const CROWD: usize = 4;
 
-/// Which keys go first.
+/// Which keys are evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionOrder {
-    /// Those that were used longest ago.
+    /// Least recently used.
     Idle,
-    /// Those that are used least.
+    /// Least frequently used.
     Rare,
-    /// Those that expire next.
+    /// Nearest expiration time.
     Expiring,
-    /// Any.
     Random,
 }
 
-/// How victims are chosen.
+/// The `maxmemory-policy` and its sample size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EvictionPolicy {
-    /// Which go first.
     pub order: EvictionOrder,
-    /// Only keys that expire may go.
+    /// Restricts eviction to keys with a TTL (the `volatile-*` policies).
     pub only_expiring: bool,
-    /// Of how many keys one goes.
+    /// Number of keys sampled per evicted key.
     pub drawn_for_each: usize,
 }
 
 impl EvictionPolicy {
-    /// Those that go of what was drawn.
+    /// Selects the victims from a sample.
     fn choose<'a>(
         self,
         drawn: &mut Vec<(u16, &'a Entry)>,
@@ -76,8 +74,8 @@ impl EvictionPolicy {
         matches!(self.order, EvictionOrder::Idle | EvictionOrder::Rare)
     }
 
-    /// Leaves only those that are worth reading. Returns whether these are so many that the order among
-    /// them is to be remembered.
+    /// Narrows the sample by rank, which avoids reading the entries. Returns whether so many
+    /// candidates remain that their ranks should be updated after sorting.
     fn shortlist(
         self,
         drawn: &mut Vec<(u16, &Entry)>,
@@ -86,7 +84,7 @@ impl EvictionPolicy {
         rng: &mut Rng,
     ) -> bool {
         if self.order == EvictionOrder::Rare {
-            // Nobody would ever look again at what was used often long ago.
+            // Refresh one random rank. Otherwise a key that was hot long ago would never decay.
             rank_by_frequency(drawn[rng.below(drawn.len())].1, now_ms);
             let is_last = |(_, entry): &(u16, &Entry)| entry.rank() == Rank::LAST;
             if drawn.iter().filter(|one| is_last(one)).count() < wanted {
@@ -105,7 +103,7 @@ impl EvictionPolicy {
         false
     }
 
-    /// The highest goes first.
+    /// Returns the eviction priority. The highest score is evicted first.
     fn score(self, entry: &Entry, now_ms: u64, rng: &mut Rng) -> u64 {
         match self.order {
             EvictionOrder::Idle => u64::from(idle_seconds(entry.access(), now_ms)),
@@ -120,20 +118,20 @@ fn rank_by_frequency(entry: &Entry, now_ms: u64) {
     entry.set_rank(Rank::of_frequency(frequency(entry.access(), now_ms)));
 }
 
-/// What a step of the choice has found.
+/// The keys selected by one call to [`Engine::find_victims`].
 #[derive(Debug, Default)]
 pub struct Victims {
-    /// The keys, with the numbers of their databases.
+    /// Database number and name of each key.
     pub keys: Vec<(u16, Vec<u8>)>,
-    /// The bytes that they occupy.
+    /// Total memory used by the keys.
     pub bytes: usize,
-    /// There is nothing that may go.
+    /// No evictable key was found.
     pub is_exhausted: bool,
 }
 
 impl Engine {
-    /// Chooses keys that occupy `bytes` together, for the leader to propose `quoris.evict` for; fewer if
-    /// the work ends before. One may be among them twice.
+    /// Selects keys that use at least `bytes` in total, for the leader to propose in
+    /// `quoris.evict`. Returns fewer if `work` runs out. The result may contain duplicates.
     pub fn find_victims(
         &self,
         policy: EvictionPolicy,
@@ -145,7 +143,7 @@ impl Engine {
         let mut victims = Victims { is_exhausted: self.may_go(policy) == 0, ..Victims::default() };
         let mut drawn = Vec::new();
         let spares = self.databases().any(|(_, database)| database.blessed_len() > 0);
-        // Beyond half of them, most that are drawn have been drawn before.
+        // Beyond half of the keys, most samples would be duplicates.
         let most = self.may_go(policy).div_ceil(2);
         while victims.bytes < bytes && victims.keys.len() < most && !work.is_over() {
             drawn.clear();
@@ -165,17 +163,16 @@ impl Engine {
                 }
                 victims.bytes += memory_bytes(entry);
                 victims.keys.push((db, entry.key().to_vec()));
-                // So that it is not chosen again before it is gone.
+                // Reset the rank so that the key is not selected again before it is deleted.
                 entry.set_rank(Rank::default());
             }
         }
-        // Among many that are spared, the others may not have been found.
+        // Sampling may miss the evictable keys if most keys are blessed.
         victims.is_exhausted |= spares && victims.keys.is_empty();
         victims.keys.sort_by_key(|(db, _)| *db);
         victims
     }
 
-    /// How many keys may go.
     fn may_go(&self, policy: EvictionPolicy) -> usize {
         self.databases().map(|(_, database)| eligible(database, policy)).sum()
     }
@@ -184,7 +181,7 @@ impl Engine {
         (0..self.keyspace().database_count()).map(|db| (db, self.keyspace().database(db)))
     }
 
-    /// Draws keys of which some may go.
+    /// Samples keys from one database, chosen in proportion to its evictable keys.
     fn draw<'a>(
         &'a self,
         policy: EvictionPolicy,
@@ -211,7 +208,7 @@ impl Engine {
     }
 }
 
-/// How many keys of a database may go, about.
+/// Estimates the number of evictable keys in a database.
 fn eligible(database: &Database, policy: EvictionPolicy) -> usize {
     if policy.only_expiring {
         database.expiring_len()
@@ -231,7 +228,7 @@ mod tests {
 
     const NOW_MS: u64 = 5_000_000;
 
-    /// Keys of which each was used a second after the one before; every tenth expires.
+    /// Creates keys whose access times are one second apart. Every tenth key has a TTL.
     fn engine(keys: usize) -> Engine {
         let mut engine = Engine::new(Settings::default(), Seeds { hash: [3; 16] });
         engine.last_stamp = Stamp { now_ms: NOW_MS, ..Stamp::default() };
@@ -289,7 +286,7 @@ mod tests {
                     engine.keyspace.delete(*db, &Key::new(name, &hasher));
                 }
             }
-            assert!(engine.keyspace.database(0).len() < 2500, "many have gone");
+            assert!(engine.keyspace.database(0).len() < 2500, "many keys were evicted");
         }
     }
 

@@ -1,4 +1,4 @@
-//! What a leader proposes to remove because its time has come.
+//! Active expiration: finds expired keys for the leader to delete through the log.
 
 use alloc::vec::Vec;
 
@@ -6,36 +6,35 @@ use crate::engine::Engine;
 use crate::keyspace::{DuePlace, Search};
 use crate::work::Work;
 
-/// How far [`Engine::find_expired`] has come.
+/// Position of an incremental [`Engine::find_expired`] scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpiryPlace {
     db: u16,
     within: DuePlace,
 }
 
-/// What a step of the search has found.
+/// Result of one [`Engine::find_expired`] step.
 #[derive(Debug, Default)]
 pub struct Expired {
-    /// Keys that have expired, and hashes with fields that have, with the numbers of their
-    /// databases.
+    /// Database number and name of each expired key, and of each hash with expired fields.
     pub keys: Vec<(u16, Vec<u8>)>,
-    /// Whether the search has come to the end, and begins anew with the next step.
+    /// The scan is complete. The next step starts a new one.
     pub is_last: bool,
-    /// Whether there is a hash of which more fields have expired than may be removed at once, so
-    /// that it has to be found again.
+    /// A hash has more expired fields than one step may remove, so another scan is needed.
     pub leaves_fields: bool,
 }
 
 impl Engine {
-    /// Whether an entry stamped `now_ms` might expire anything in database `db`. False is certain.
+    /// Returns whether an entry stamped `now_ms` might expire anything in database `db`. There are
+    /// no false negatives.
     pub fn has_pending_expiry(&self, db: u16, now_ms: u64) -> bool {
         now_ms > self.last_stamp.now_ms
             && db < self.keyspace.database_count()
             && self.keyspace.database(db).may_have_any_expired(now_ms)
     }
 
-    /// Whether an entry stamped `now_ms` might expire `key`, or one of its fields or members. False is
-    /// certain.
+    /// Returns whether an entry stamped `now_ms` might expire `key` or one of its fields or
+    /// members. There are no false negatives.
     pub fn key_has_pending_expiry(&self, db: u16, key: &[u8], now_ms: u64) -> bool {
         let applied_ms = self.last_stamp.now_ms;
         if now_ms <= applied_ms || db >= self.keyspace.database_count() {
@@ -49,10 +48,9 @@ impl Engine {
             })
     }
 
-    /// Does a step of the search for what has expired at `now_ms`, for the leader to propose
-    /// `quoris.expire` for. It goes on from `place` and moves that; it finds about `most` keys and
-    /// fields, or ends before because of the work. What is not removed is found again by the next
-    /// search.
+    /// Runs one step of the scan for keys expired at `now_ms`, for the leader to propose in
+    /// `quoris.expire`. Advances `cursor` and stops after about `limit` keys and fields, or when
+    /// `work` runs out. Keys that are not deleted are found again by the next scan.
     pub fn find_expired(
         &mut self,
         now_ms: u64,

@@ -37,7 +37,7 @@ pub(crate) const BUDGET_MIN: u64 = 256 << 10;
 
 /// The most elements that one command may visit because its arguments repeat: a few seconds of work.
 pub(crate) const REPEATED_WORK_MAX: usize = 1 << 25;
-/// Requests with no more words than this are not searched for repeated sources.
+/// Requests with at most this many arguments are not checked for repeated sources.
 pub(crate) const REPEATED_WORDS_MIN: usize = 16;
 
 /// How the memory that a write allocates relates to its request.
@@ -45,7 +45,7 @@ pub(crate) const REPEATED_WORDS_MIN: usize = 16;
 pub enum Growth {
     /// Proportional to the size of the request. The command needs no budget.
     Proportional,
-    /// Extends the string at word 1 to the length returned; `None` if the request is invalid.
+    /// Extends the string at argument 1 to the length returned; `None` if the request is invalid.
     Extends(fn(&Settings, &Args<'_>) -> Option<usize>),
     /// Stores a value as large as its largest source.
     Copies,
@@ -110,14 +110,14 @@ fn find<'k>(keyspace: &'k Keyspace, db: u16, name: &[u8]) -> Option<&'k Entry> {
     (db < keyspace.database_count()).then(|| keyspace.database(db).get(&keyspace.key(name)))?
 }
 
-/// The words of the keys that a command only reads.
+/// Returns the argument indexes of the keys that a command only reads.
 fn sources(command: &Command, args: &Args<'_>) -> impl Iterator<Item = usize> {
     let specs = command.spec.key_specs.iter().flatten();
     let read = specs.filter(|spec| spec.access.or_default(command.writes()) == KeyAccess::READ);
     read.filter_map(|spec| spec.locate(args.len(), |word| args.get(word)).ok()).flatten()
 }
 
-/// The cost of visiting a whole value, in the units of [`crate::Work`].
+/// The cost of visiting a whole value, in the units of [`crate::WorkBudget`].
 fn work(entry: &Entry) -> usize {
     match entry.value() {
         ValueRef::String(string) => string.len().div_ceil(64),

@@ -1,4 +1,4 @@
-//! What an operator may look at in one entry: how it is kept, what it occupies, its digest.
+//! Per-key introspection for operators: encoding, memory usage and digest.
 
 use alloc::vec::Vec;
 use core::hash::Hasher as _;
@@ -9,23 +9,23 @@ use crate::engine::Engine;
 use crate::keyspace::{Entry, ValueRef, access};
 use crate::rdb::save_value;
 
-/// What an operator may look at in one entry.
+/// Debugging information about one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inspection {
-    /// What `OBJECT ENCODING` answers.
+    /// The reply of `OBJECT ENCODING`.
     pub encoding: &'static str,
-    /// Bytes of the value in a snapshot.
+    /// Size of the value in a snapshot.
     pub serialized_bytes: usize,
-    /// Bytes of memory, the key and the insides of a collection included.
+    /// Memory used by the key and its value, including all elements.
     pub memory_bytes: usize,
-    /// Seconds since it was used, where that is tracked.
+    /// Seconds since the last access. Not meaningful under an LFU policy.
     pub idle_seconds: u32,
-    /// A hash of the value alone: keys with equal values have equal ones.
+    /// Hash of the serialized value, independent of the key.
     pub digest: u128,
 }
 
 impl Engine {
-    /// Looks at the entry of a key of a database, which exists, without counting as a use.
+    /// Describes a key without updating its LRU/LFU metadata. Database `db` must exist.
     pub fn inspect(&self, db: u16, key: &[u8], now_ms: u64) -> Option<Inspection> {
         let now_ms = now_ms.max(self.last_stamp.now_ms);
         let entry = self.keyspace.database(db).get(&self.keyspace.key(key))?;
@@ -45,14 +45,14 @@ impl Engine {
         })
     }
 
-    /// The sum of the digests of all slots: what is in the databases, and nothing else.
+    /// Returns the sum of all slot digests. Unlike [`Engine::digest`], it covers only the keys.
     pub fn content_digest(&self) -> u128 {
         let slots = (0..crate::SLOT_COUNT as u16).filter_map(crate::Slot::new);
         slots.fold(0, |sum, slot| sum.wrapping_add(self.slot_digest(slot)))
     }
 }
 
-/// Bytes that an entry and everything in it occupy.
+/// Returns the memory used by an entry, including all elements of its value.
 pub fn memory_bytes(entry: &Entry) -> usize {
     let inside = match entry.value() {
         ValueRef::String(_) => 0,

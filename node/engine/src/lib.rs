@@ -1,30 +1,47 @@
-//! The deterministic heart of a node: the keyspace, the data types and the commands.
+//! The deterministic state machine of a shard: the keyspace, the data types and the commands.
 //!
-//! The engine is a state machine. A shard's log is a sequence of *entries*; an entry is a
-//! [`Stamp`] and a batch of commands; [`Engine::begin`] opens an entry, [`Applying::run`] executes
-//! its commands one by one and writes their replies, [`Applying::finish`] returns the
-//! [`Effects`]: what the world outside should now do (wake a waiter, publish, notify). Nothing is
-//! ever performed in here. [`Engine::read`] answers a command that cannot change anything.
+//! Each entry of a shard's Raft log holds a [`Stamp`] (time, random seed and engine version) and a
+//! batch of commands. [`Engine::begin`] starts applying an entry, [`EntryApplier::run`] executes
+//! its commands one by one and writes their replies, and [`EntryApplier::finish`] returns the
+//! [`Effects`] that the caller must carry out (wake blocked clients, publish messages, send
+//! keyspace notifications). The engine performs no I/O itself. [`Engine::read`] executes read-only
+//! commands outside the log.
 //!
-//! Two replicas that have applied the same entries are equal, down to the order of elements.
-//! Everything in this crate serves that sentence:
+//! # Determinism
 //!
-//! * **No time.** `now_ms` comes from the stamp, or for a read from the caller. A key has expired
-//!   for an entry if `expire_at_ms <= stamp.now_ms`; replicas delete it when an entry touches it,
+//! Two replicas that have applied the same entries have identical state, including the order of
+//! elements. These rules ensure it:
+//!
+//! * **No clock.** `now_ms` comes from the stamp, or from the caller for a read. A key is expired
+//!   for an entry if `expire_at_ms <= stamp.now_ms`. Replicas delete it when an entry accesses it,
 //!   never on their own.
-//! * **No randomness.** `SPOP` and its like draw from a generator seeded by the stamp.
-//! * **No layout.** No result depends on the capacity or the bucket order of a hash table, because
-//!   a replica that was restored from a snapshot has other capacities. Collections keep insertion
-//!   order with swap-remove; whatever walks the keyspace goes by slot and by key hash.
-//! * **No platform.** Floating-point functions come from `libm`.
-//! * **No local settings.** What a handler may consult is in its context: [`Settings`] is part of
-//!   the replicated state.
+//! * **No entropy.** `SPOP` and similar commands use a generator seeded by the stamp.
+//! * **No dependence on memory layout.** No result depends on the capacity or bucket order of a
+//!   hash table, because a replica restored from a snapshot has different capacities. Collections
+//!   keep insertion order with swap-remove, and keyspace iteration is ordered by slot and key hash.
+//! * **No dependence on the platform.** Floating-point functions come from `libm`.
+//! * **No local configuration.** A handler sees only its context, and [`Settings`] is part of the
+//!   replicated state.
 //!
-//! A reader finds: how a command is declared in [`spec`] and [`command`]; what handlers may do in
-//! [`context`]; where keys live in [`keyspace`]; the data structures, which know no RESP, in
-//! [`types`]; and the commands, which know no layout, in [`commands`].
+//! The crate is `no_std`, so it has no access to clocks, files, sockets or threads.
 //!
-//! The crate is `no_std`, so that it cannot name a clock, a file, a socket or a thread.
+//! # Modules
+//!
+//! [`spec`] and [`command`] declare commands, [`context`] is the API available to handlers, and
+//! [`keyspace`] stores the keys. The data structures in [`types`] are independent of RESP, and the
+//! handlers in [`commands`] are independent of memory layout.
+//!
+//! # Examples
+//!
+//! ```
+//! use quoris_engine::{Engine, Interests, Seeds, Settings, Stamp};
+//!
+//! let mut engine = Engine::new(Settings::default(), Seeds { hash: [0; 16] });
+//! let mut entry = engine.begin(Stamp::default(), Interests::default());
+//! entry.run_payload(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n").unwrap();
+//! entry.finish();
+//! assert_eq!(engine.holds_string(0, b"k", b"v"), Ok(true));
+//! ```
 #![no_std]
 
 extern crate alloc;
@@ -59,7 +76,7 @@ pub mod types;
 pub mod version;
 mod work;
 
-/// The version of Redis whose behaviour clients may expect; they look for features by it.
+/// The Redis version that the server reports. Clients use it for feature detection.
 pub const REDIS_VERSION: &str = "8.8.0";
 
 pub use ahead::{AHEAD, Upcoming};

@@ -1,7 +1,7 @@
-//! Runs what an entry holds on a replica that did not propose it.
+//! Applies the payload of a log entry on a replica that did not propose it.
 //!
-//! The commands are found a handful at a time, so that the memory of their keys can be fetched
-//! while the first of them runs: a follower's keys are as cold as the leader's.
+//! Commands are parsed in small groups so that their keys can be prefetched before the first one
+//! runs. A follower suffers the same cache misses as the leader.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -17,24 +17,26 @@ use crate::spec::{Begin, Spec};
 /// Marks the rest of a payload as writes that a Redis master has already executed, taken from its
 /// replication stream or its AOF.
 ///
-/// The master decides when a key or field expires, and propagates a deletion. A write that extends a
-/// deadline can arrive long after that deadline, so nothing expires during a replay. The replay stops at
-/// the first command that fails: see [`Effects::replay_error`](crate::Effects::replay_error).
+/// The master decides when a key or field expires, and propagates a deletion. A write that extends
+/// a TTL can arrive long after the old expiration time, so nothing expires during a replay. The
+/// replay stops at the first command that fails: see
+/// [`Effects::replay_error`](crate::Effects::replay_error).
 pub const REPLAY: &[u8] = b"quoris.replay";
 
 impl Applying<'_> {
-    /// Runs every command of a payload, as a follower does, and returns how many have failed; replies
-    /// are dropped. The payload is
-    /// commands in RESP, beginning in database 0, with `SELECT` between them. `MULTI` and `EXEC`
-    /// mark where a transaction begins and ends, which only followers of another kind have to know:
-    /// nothing comes between the commands of an entry.
+    /// Executes every command of a payload, discards the replies and returns the number of commands
+    /// that failed.
+    ///
+    /// The payload is a sequence of RESP commands. It starts in database 0 and may contain
+    /// `SELECT`. `MULTI` and `EXEC` delimit transactions for Redis replicas only, because a log
+    /// entry is always applied atomically.
     ///
     /// # Errors
-    /// The name of a command that this release does not know. The node must stop then, before it
-    /// diverges; the commands before it may have run.
+    /// Returns the name of a command that this release does not implement. Earlier commands may
+    /// have run, so the node must stop before it diverges.
     ///
     /// # Panics
-    /// If the payload is not commands.
+    /// Panics if the payload is not a sequence of complete RESP commands.
     pub fn run_payload(&mut self, payload: &[u8]) -> Result<usize, UnknownCommand> {
         let mut reader = Reader::new(payload);
         let (mut dropped, mut failed) = (Vec::new(), 0);
@@ -77,32 +79,32 @@ impl Applying<'_> {
     }
 }
 
-/// Names a failed command by its first two words, which are normally its name and its key.
+/// Describes a failed command by its first two arguments, normally its name and key.
 #[cold]
 fn describe(args: &Args<'_>, error: &CommandError) -> String {
     let word = |at| String::from_utf8_lossy(args.try_get(at).unwrap_or_default());
     alloc::format!("{:.64} {:.64} failed: {}", word(0), word(1), error.as_str())
 }
 
-/// An entry holds a command that this release does not know.
+/// A log entry contains a command that this release does not implement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownCommand(pub String);
 
-/// Where the commands of a payload are.
+/// Splits a payload into groups of commands.
 struct Reader<'p> {
     payload: &'p [u8],
-    /// Where the next command begins.
+    /// Offset of the next command.
     at: usize,
-    /// The database that has been selected.
+    /// The selected database.
     db: u16,
-    /// The words of the commands that were found.
+    /// Argument spans of the commands in `group`.
     spans: Vec<Span>,
     found: Vec<Found>,
-    /// What stands behind them, if anybody has to know.
+    /// The marker that follows `group`, if the caller needs to handle it.
     bracket: Option<Bracket>,
 }
 
-/// Where a transaction begins or ends, or a replay begins.
+/// Marks the start or end of a transaction, or the start of a replay.
 #[derive(Clone, Copy)]
 enum Bracket {
     Replay,
@@ -128,7 +130,7 @@ impl<'p> Reader<'p> {
         Args::new(&self.payload[found.start..], spans).prepared(found.prepared)
     }
 
-    /// Finds the next few commands; false if there are none.
+    /// Parses the next group of commands. Returns false at the end of the payload.
     fn find(&mut self, engine: &Engine) -> Result<bool, UnknownCommand> {
         let mut parser = RequestParser::default();
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
@@ -141,12 +143,12 @@ impl<'p> Reader<'p> {
             let rest = &self.payload[start..];
             let parsed = parser.next(rest, &limits, &mut spans, &mut words);
             let Ok(Parsed::Command { consumed }) = parsed else {
-                panic!("an entry holds whole commands, not {parsed:?}");
+                panic!("a log entry must contain complete commands, got {parsed:?}");
             };
             self.at += consumed;
             let args = Args::new(rest, &spans);
             if args[0].eq_ignore_ascii_case(b"select") {
-                let number = quoris_resp::parse_i64(&args[1]).expect("a leader selects by number");
+                let number = quoris_resp::parse_i64(&args[1]).expect("the leader encodes SELECT with an integer");
                 self.db = number as u16;
             } else if let Some(bracket) = bracket(&args[0]) {
                 let matters = engine.feed().is_some() || matches!(bracket, Bracket::Replay);
@@ -170,7 +172,6 @@ impl<'p> Reader<'p> {
         Ok(!self.found.is_empty() || self.bracket.is_some())
     }
 
-    /// Asks for the memory that the commands will touch.
     fn prefetch(&self, engine: &Engine) {
         if self.found.len() < 2 {
             return;
@@ -183,7 +184,7 @@ impl<'p> Reader<'p> {
     }
 }
 
-/// The word of a command's first key, where that does not take a search.
+/// Returns the argument index of a command's first key, if it is at a fixed position.
 fn first_key(spec: &Spec) -> Option<usize> {
     match spec.key_specs.first()?.as_ref()?.begin {
         Begin::Index(at) => Some(at),
@@ -191,7 +192,6 @@ fn first_key(spec: &Spec) -> Option<usize> {
     }
 }
 
-/// Whether a word of a payload says where a transaction begins or ends.
 fn bracket(name: &[u8]) -> Option<Bracket> {
     match name.len() {
         5 if name.eq_ignore_ascii_case(b"multi") => Some(Bracket::Multi),

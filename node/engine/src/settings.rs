@@ -1,15 +1,15 @@
-//! Settings that decide what a command does or how a value is encoded.
+//! Configuration that affects command results or value encodings.
 //!
-//! They are part of the replicated state: were they local, two replicas could answer
-//! `OBJECT ENCODING` differently inside a script and diverge. So every engine begins with the
-//! same ones, [`Settings::default`], and they change by an entry only, never by what the node that
-//! happens to run the engine was told.
+//! These settings are part of the replicated state. If they were local, two replicas could return
+//! different `OBJECT ENCODING` results inside a script and diverge. Every engine therefore starts
+//! with [`Settings::default`], and only a log entry changes them, never the node's own
+//! configuration.
 
 use alloc::string::{String, ToString};
 
-/// Thresholds below which collections keep their compact form, and limits on values.
+/// Replicated configuration: compact-encoding thresholds, size limits and script restrictions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Settings {
     /// `hash-max-listpack-entries`: fields.
     pub hash_compact_entries: u32,
@@ -27,26 +27,27 @@ pub struct Settings {
     pub sorted_set_compact_value: u32,
     /// `list-max-listpack-size`: elements per node if positive, a size class of bytes if negative.
     pub list_node_size: i32,
-    /// `stream-node-max-bytes`: bytes of a node of a stream; 0 for the most there can be.
+    /// `stream-node-max-bytes`: bytes per stream node; 0 selects the maximum.
     pub stream_node_bytes: u64,
-    /// `stream-node-max-entries`: entries of a node of a stream; 0 for any number.
+    /// `stream-node-max-entries`: entries per stream node; 0 means unlimited.
     pub stream_node_entries: u64,
     /// `hll-sparse-max-bytes`: bytes of a sparse `HyperLogLog`, its header included.
     pub hyperloglog_sparse_bytes_max: u64,
     /// `proto-max-bulk-len`: the longest string value in bytes.
     pub string_bytes_max: u64,
-    /// Whether `maxmemory-policy` is one that counts how often keys are used (LFU) instead of when
-    /// they were last used.
+    /// Whether `maxmemory-policy` is an LFU policy, so that access frequency is tracked instead of
+    /// access time.
     pub track_frequency: bool,
     /// `databases`: how many numbered databases clients may select.
     pub databases: u16,
-    /// Whether the cluster has several shards, so that a script must keep to the slot of its keys.
+    /// Whether the cluster has several shards, which restricts a script to the slot of its keys.
     pub several_shards: bool,
-    /// `script-steps-max`: steps of a script that may write.
+    /// `script-steps-max`: step limit of a script that may write.
     pub script_steps_max: u64,
-    /// The leader has no room for more: scripts may not write what needs some.
+    /// The leader has reached `maxmemory`, so scripts may not run commands that allocate.
     pub out_of_memory: bool,
-    /// `DEBUG SET-DISABLE-DENY-SCRIPTS`: scripts may call what is refused to them.
+    /// `DEBUG SET-DISABLE-DENY-SCRIPTS`: scripts may call commands that are normally denied to
+    /// them.
     pub scripts_call_all: bool,
     /// A full sync from an upstream master has begun and not finished, so the data is incomplete.
     pub sync_incomplete: bool,
@@ -79,7 +80,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// All settings by name, as numbers; the names are kept in snapshots.
+    /// Returns all settings as name-value pairs. The names are part of the snapshot format.
     pub(crate) fn fields(&self) -> [(&'static str, u64); 19] {
         [
             ("hash-compact-entries", self.hash_compact_entries.into()),
@@ -104,8 +105,8 @@ impl Settings {
         ]
     }
 
-    /// Sets one of [`Settings::fields`]; `None` if the value is out of range. A name that is not
-    /// known is one of a later version, and is passed over.
+    /// Sets one of [`Settings::fields`]. Returns `None` if the value is out of range. Unknown
+    /// names, written by a newer version, are ignored.
     pub(crate) fn set_field(&mut self, name: &str, value: u64) -> Option<()> {
         let small = u32::try_from(value).ok();
         match name {
@@ -133,7 +134,7 @@ impl Settings {
         Some(())
     }
 
-    /// The settings that may change while a shard lives, by the names of their directives.
+    /// The directives that can be changed at run time through the log.
     pub const NAMES: [&'static str; 15] = [
         "databases",
         "hash-max-listpack-entries",
@@ -152,20 +153,20 @@ impl Settings {
         "zset-max-listpack-value",
     ];
 
-    /// The name under which a leader tells its shard whether the cluster has several (`yes`, `no`).
+    /// Internal setting (`yes` or `no`) through which the leader sets `several_shards`.
     pub const SEVERAL_SHARDS: &'static str = "several-shards";
 
-    /// The name under which a leader says whether it has no room for more (`yes`, `no`).
+    /// Internal setting (`yes` or `no`) through which the leader sets `out_of_memory`.
     pub const OUT_OF_MEMORY: &'static str = "out-of-memory";
 
-    /// The name under which `DEBUG` lets scripts call what is refused to them (`yes`, `no`).
+    /// Internal setting (`yes` or `no`) through which `DEBUG` sets `scripts_call_all`.
     pub const SCRIPTS_CALL_ALL: &'static str = "scripts-call-all";
 
     /// The name of [`Settings::sync_incomplete`] (`yes`, `no`).
     pub const SYNC_INCOMPLETE: &'static str = "sync-incomplete";
 
-    /// Changes the setting of one of the [`Settings::NAMES`]; false, and nothing has changed, if
-    /// there is none of this name or the value is not one for it.
+    /// Changes one of [`Settings::NAMES`] or an internal setting. Returns false and changes nothing
+    /// if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
         let place = match name {
             "hash-max-listpack-entries" => &mut self.hash_compact_entries,
@@ -215,15 +216,15 @@ impl Settings {
             }
             _ => return false,
         };
-        // A threshold beyond 32 bits is none.
+        // Thresholds saturate at `u32::MAX`, which is effectively unlimited.
         let bounded = value.parse::<u64>().ok().map(|n| u32::try_from(n).unwrap_or(u32::MAX));
         assign(place, bounded)
     }
 }
 
 impl Settings {
-    /// The setting of one of the [`Settings::NAMES`] as its directive is written. `None` if there
-    /// is none of this name, and for `maxmemory-policy`, of which only a part is replicated.
+    /// Formats one of [`Settings::NAMES`] as a directive value. Returns `None` for unknown names
+    /// and for `maxmemory-policy`, which is only partly replicated.
     pub fn get(&self, name: &str) -> Option<String> {
         Some(match name {
             "databases" => self.databases.to_string(),

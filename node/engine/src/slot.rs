@@ -12,24 +12,21 @@ pub const SLOT_COUNT: usize = 16384;
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot with this number; `None` from [`SLOT_COUNT`] on.
+    /// Returns `None` unless `number` is below [`SLOT_COUNT`].
     pub const fn new(number: u16) -> Option<Slot> {
         if (number as usize) < SLOT_COUNT { Some(Slot(number)) } else { None }
     }
 
-    /// The slot of a key.
     #[inline]
     pub fn of_key(key: &[u8]) -> Slot {
         Slot(crc16(hash_tag(key)) % SLOT_COUNT as u16)
     }
 
-    /// The number of the slot.
     #[inline]
     pub const fn number(self) -> u16 {
         self.0
     }
 
-    /// The number of the slot as an index.
     #[inline]
     pub const fn index(self) -> usize {
         self.0 as usize
@@ -65,7 +62,7 @@ const fn tables() -> [[u16; 256]; 8] {
     tables
 }
 
-/// CRC16-CCITT (XMODEM), eight bytes at a time: every command pays for it.
+/// CRC16-CCITT (XMODEM), using slicing-by-8 because it runs for every command.
 #[inline]
 fn crc16(bytes: &[u8]) -> u16 {
     let (words, rest) = bytes.as_chunks::<8>();
@@ -84,7 +81,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     rest.iter().fold(crc, |crc, byte| crc << 8 ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)])
 }
 
-/// The part of a key that decides its slot.
+/// Returns the hash tag of a key, or the whole key if it has none.
 #[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };

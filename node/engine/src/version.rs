@@ -1,40 +1,41 @@
-//! Which revision of the engine's behaviour an entry is for.
+//! Engine versions, which gate behavior changes during a rolling upgrade.
 //!
-//! Replicas of a shard reach the same state because each does the same with an entry. While a shard is
-//! being upgraded node by node, some of them run the release before, which does a few things otherwise,
-//! and any of them may lead. So a leader stamps its entries with the newest revision that all replicas
-//! know, and whoever changes what a command does asks the context for it (`knows`):
+//! Replicas stay identical only if they all apply an entry in the same way. During a rolling
+//! upgrade some replicas run the previous release, and any of them may become leader. The leader
+//! therefore stamps each entry with the newest version that all replicas support, and code that
+//! changes a command's behavior checks that version with `supports` on its context:
 //!
-//! - What both releases accept is done as the older one does it.
-//! - What only the newer one accepts is refused with [`NOT_YET`]. A command that only the newer one has
-//!   is declared with its revision ([`Spec::revision`](crate::spec::Spec::revision)), and does not even
-//!   become an entry.
+//! - A request that both releases accept behaves as in the older release.
+//! - A request that only the newer release accepts is rejected with [`UPGRADE_PENDING`]. A new
+//!   command declares its version
+//!   ([`Spec::min_engine_version`](crate::spec::Spec::min_engine_version)) and is rejected before
+//!   it is proposed.
 //!
-//! The same goes for what commands tell the scripts of an entry, since a script can store it. Reads
-//! outside an entry concern nobody else, and are those of the newest revision at once.
+//! Replies to commands called by a script in a log entry are gated too, because the script can
+//! store them. Reads outside the log affect no other replica and always use the newest behavior.
 //!
-//! Left out is what hardly any script sees: how errors are worded, and that `SCAN` refuses a cursor which
-//! is no number. One that stores that while its shard is being upgraded makes replicas differ, which they
-//! notice and mend ([`VERIFY`]).
+//! Two differences that scripts rarely observe are not gated: the wording of errors, and the
+//! rejection of a non-numeric `SCAN` cursor. A script that stores either during an upgrade makes
+//! the replicas diverge, which they detect and repair ([`STATE_VERIFICATION`]).
 
 use crate::error::CommandError;
 
-/// The newest revision that this release knows.
+/// The newest engine version that this release supports.
 pub const VERSION: u32 = 7;
 
-/// Replicas compare their states from here on.
+/// Replicas compare state digests.
 pub const VERIFY: u32 = 2;
-/// Keys make room for others.
+/// Keys can be evicted.
 pub const EVICTION: u32 = 3;
-/// Slots move to other shards.
+/// Slots can be migrated to other shards.
 pub const MIGRATION: u32 = 3;
-/// Scripts have the rights of whoever calls them.
+/// Scripts run with the ACL permissions of their caller.
 pub const CALLERS: u32 = 4;
-/// Commands follow Redis 8.8 in more corners.
+/// Commands match Redis 8.8 in additional edge cases.
 pub const CORNERS: u32 = 5;
-/// Commands follow Redis 8.8, where they followed 8.0 and 7.0 before.
+/// Commands match Redis 8.8 instead of 8.0 and 7.0.
 pub const REDIS_8_8: u32 = 4;
-/// Servers of another kind are told what entries do, by all replicas alike.
+/// Every replica produces the same replication stream for Redis replicas.
 pub const FEED: u32 = 5;
 
 /// The stream for Redis replicas has `SELECT` inside `MULTI`, and plain pops for `LMPOP` and `ZMPOP`.
@@ -43,7 +44,7 @@ pub const PLAIN_FEED: u32 = 7;
 /// Entries can replay the writes of a Redis master or AOF: see [`crate::REPLAY`].
 pub const REDIS_REPLAY: u32 = 7;
 
-/// Commands follow Redis 8.8 and Valkey 9.1 in corners where they did not before, and some are new.
+/// Commands match Redis 8.8 and Valkey 9.1 in further edge cases, and new commands exist.
 pub const FAITHFUL: u32 = 6;
 /// Entries can carry an allocation budget, work on repeated sources is bounded, and `RESTORE` accepts
 /// every stream that commands can produce.
@@ -54,7 +55,7 @@ pub const TIME_RESET: u32 = 7;
 /// `RESTORE-CHUNKS` and `quoris.config` exist.
 pub const BACKUP_COMMANDS: u32 = 7;
 
-/// What a client is told that asks for something new too early.
+/// The error for a request that needs a newer engine version than the shard has enabled.
 pub const NOT_YET: CommandError = CommandError::fixed(
     "ERR This form of the command is available once all nodes of the shard run the new release",
 );

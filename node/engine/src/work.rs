@@ -1,17 +1,16 @@
-//! Work that is counted instead of timed.
+//! Work budgets for incremental background tasks.
 //!
-//! What a node does on its own account (looking for expired keys, saving, digesting) must not keep
-//! its clients waiting. So such work is a cursor that is moved on in small steps, and whoever moves
-//! it says how much a step may do. The engine has no clock; it counts. What is counted does not
-//! depend on the machine, so a test can say that a step has done more than its share.
+//! Background work (active expiration, snapshots, digests) must not delay clients. Each task is
+//! therefore a cursor that advances in small steps, and the caller sets the budget of each step.
+//! The engine has no clock, so it counts work instead of timing it. The count is
+//! machine-independent, which lets tests assert that a step stays within its budget.
 //!
-//! A *unit* is one entry or one element that is looked at in memory, or sixty-four bytes that are
-//! copied: something between ten and a hundred nanoseconds.
+//! One *unit* is one entry or element visited, or 64 bytes copied: roughly 10 to 100 ns.
 
-/// How many bytes are copied in about the time that one entry takes.
+/// Bytes that can be copied in about the time it takes to visit one entry.
 const BYTES_PER_UNIT: usize = 64;
 
-/// What a step may do, and what it has done.
+/// The limit and consumption of one step, in work units.
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
     done: usize,
@@ -19,32 +18,30 @@ pub struct Work {
 }
 
 impl Work {
-    /// A step of `most` units. It begins nothing new once they are used up, and finishes what it has
-    /// begun.
+    /// Creates a budget of `limit` units. A step starts nothing new once it is exhausted, but
+    /// finishes the current item.
     pub const fn of(most: usize) -> Self {
         Work { done: 0, most }
     }
 
-    /// Counts entries or elements.
+    /// Charges visited entries or elements.
     #[inline]
     pub fn count(&mut self, units: usize) {
         self.done += units;
     }
 
-    /// Counts bytes that were copied, up to the end of the step's share. Clients choose the size of an
-    /// element and it cannot be split, so exceeding the share with one is not a fault.
+    /// Charges copied bytes, capped at the remaining budget. Clients choose the size of an element
+    /// and it cannot be split, so a large one does not count as an overrun.
     #[inline]
     pub fn count_bytes(&mut self, bytes: usize) {
         self.done += (bytes / BYTES_PER_UNIT).min(self.most.saturating_sub(self.done));
     }
 
-    /// Whether the step has to end.
     #[inline]
     pub fn is_over(&self) -> bool {
         self.done >= self.most
     }
 
-    /// The units that were used.
     pub fn done(&self) -> usize {
         self.done
     }

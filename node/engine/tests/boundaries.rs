@@ -17,7 +17,7 @@ use support::payload::sealed;
 use support::reply::Reply;
 use support::session::Session;
 
-/// Tracks the peak of the bytes that a thread has allocated.
+/// An allocator that tracks each thread's peak allocation.
 struct Counting;
 
 thread_local! {
@@ -215,7 +215,7 @@ fn assert_round_trips(session: &mut Session) {
             let reply = target.words(&[b"quoris.import", job.as_bytes(), b"1", &piece]);
             assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
         }
-        exported.expect("it has begun").keys_left > 0
+        exported.expect("the export has started").keys_left > 0
     } {}
     assert_eq!(digests(&target), digests(session), "after a migration");
 }
@@ -246,7 +246,8 @@ fn every_reachable_state_can_be_saved_and_loaded() {
             if step % 200 == 199 {
                 assert_round_trips(&mut session);
             } else if !failed && !matches!(group, Group::String | Group::Bitmap) {
-                // Most odd states do not last until the next round trip. Strings have no structure.
+                // Most unusual states do not last until the next round trip. Strings have no
+                // internal structure to check.
                 assert_dumps_restore(&mut session, &mut copy);
             }
         }
@@ -321,7 +322,7 @@ fn no_command_allocates_much_more_than_its_limit() {
             }
             let mut words = boundary_request(&session.engine, group, &mut rng);
             if words.len() > 2 && rng.below(2) == 0 {
-                // Repeats the last word or two, and adjusts a count that may precede them.
+                // Repeats the last one or two arguments, and adjusts a count that may precede them.
                 let tail = words[words.len() - 1 - rng.below(2)..].to_vec();
                 if let Some(count) =
                     words.iter_mut().find(|word| matches!(&***word, "1" | "2" | "3"))
@@ -381,7 +382,7 @@ fn amplifying_writes_fail_without_a_change_when_the_budget_is_exhausted() {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         assert_eq!(run_limited(&mut session, &mut history, &words), refused, "{line}");
     }
-    // A compressed string: one literal, then the longest repetition again and again.
+    // An LZF string: one literal followed by many maximum-length back references.
     let packed = [&b"\x00x"[..], &b"\xe0\xff\x00".repeat(100_000)].concat();
     let lengths =
         [packed.len() as u32, 26_400_001].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());

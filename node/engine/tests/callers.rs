@@ -1,4 +1,5 @@
-//! A script calls what its caller may, and a replica that only has the entry decides the same.
+//! Scripts run with the caller's ACL permissions, and a follower that applies the log entry reaches
+//! the same decisions.
 
 use quoris_engine::{Args, Engine, Interests, Run, Seeds, Settings, Stamp};
 use quoris_resp::{Protocol, Writer, encode_command, split_words};
@@ -13,7 +14,8 @@ fn engine() -> Engine {
     engine
 }
 
-/// Runs the lines as one entry, as its leader does and as a follower does. Returns the last reply.
+/// Applies the lines as one entry on a leader and on a follower, compares their digests, and
+/// returns the last reply.
 fn reply(lines: &[&str]) -> String {
     let (mut leader, mut follower) = (engine(), engine());
     let (mut payload, mut said) = (Vec::new(), Vec::new());

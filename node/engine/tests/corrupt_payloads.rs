@@ -1,9 +1,8 @@
-//! `RESTORE` trusts nothing: whatever the bytes, there is a value or an error, and no more memory is
-//! taken than the bytes can account for.
+//! `RESTORE` treats its payload as untrusted: any input yields a value or an error, with bounded
+//! allocation.
 //!
-//! Payloads of every type and encoding are damaged in many ways and sealed with a right checksum,
-//! because a wrong one would be noticed first. What is accepted nevertheless is used: read, changed,
-//! dumped and loaded again.
+//! Payloads of every type and encoding are corrupted in many ways and given a valid checksum, so
+//! that the decoder is reached. Accepted values are then read, modified, dumped and restored again.
 
 mod support;
 
@@ -15,30 +14,30 @@ use support::payload::{FOOTER_BYTES, sealed};
 use support::reply::{Reply, quote};
 use support::session::Session;
 
-/// How often each payload is damaged.
+/// Number of corrupted variants per payload.
 const ATTEMPTS: usize = 400;
-/// The most that a damaged payload of at most a few kilobytes may make a node allocate at once.
+/// The largest single allocation allowed for a corrupted payload of a few kilobytes.
 const ALLOCATION_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Remembers the largest allocation.
+/// An allocator that records the largest allocation.
 struct Watched;
 
 thread_local! {
-    /// Of this thread, because the tests run side by side.
+    /// Per thread, because tests run in parallel.
     static LARGEST: Cell<usize> = const { Cell::new(0) };
 }
 
-#[expect(unsafe_code, reason = "allocations can only be watched from inside an allocator")]
-// SAFETY: every call is passed on to the system's allocator as it came.
+#[expect(unsafe_code, reason = "allocations can only be observed inside an allocator")]
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Watched {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LARGEST.set(LARGEST.get().max(layout.size()));
-        // SAFETY: the caller's promises are the system's requirements.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are the system's requirements.
+        // SAFETY: `pointer` came from `System.alloc` with this layout.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -46,7 +45,7 @@ unsafe impl GlobalAlloc for Watched {
 #[global_allocator]
 static ALLOCATOR: Watched = Watched;
 
-/// Commands that make a value at `k`, and the command that reads all of it.
+/// Commands that create a value at `k`, and a command that reads the whole value.
 const VALUES: &[(&[&str], &str)] = &[
     (&["SET k 12345"], "GET k"),
     (&["SET k text"], "GET k"),
@@ -82,7 +81,7 @@ fn say(session: &mut Session, line: &str) -> Reply {
     session.words(&words)
 }
 
-/// The value of a payload, without version and checksum; `None` if a command does not exist.
+/// Returns the `DUMP` payload without its version and checksum, or `None` if a command is unknown.
 fn dumped(commands: &[&str]) -> Option<Vec<u8>> {
     let mut session = Session::new(1);
     for command in commands {
@@ -92,13 +91,14 @@ fn dumped(commands: &[&str]) -> Option<Vec<u8>> {
         }
     }
     let Reply::Bulk(mut payload) = say(&mut session, "DUMP k") else {
-        panic!("DUMP answers bytes")
+        panic!("DUMP returns a bulk string")
     };
     payload.truncate(payload.len() - FOOTER_BYTES);
     Some(payload)
 }
 
-/// Changes a few bytes or bits, cuts, repeats, or replaces a part by a length at its limit.
+/// Applies up to three corruptions: a bit flip, a random byte, truncation, deletion, duplication or
+/// an extreme length.
 fn damage(value: &[u8], rng: &mut Rng) -> Vec<u8> {
     const LENGTHS: [&[u8]; 6] = [
         b"\x81\xff\xff\xff\xff\xff\xff\xff\xff",
@@ -134,7 +134,7 @@ fn damage(value: &[u8], rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-/// Loads a payload, and uses what comes of it.
+/// Restores a payload, checks the allocation bound, and returns whether it was accepted.
 fn load(value: Vec<u8>, session: &mut Session) -> bool {
     let payload = sealed(value, 11);
     LARGEST.set(0);
@@ -149,7 +149,7 @@ fn load(value: Vec<u8>, session: &mut Session) -> bool {
     true
 }
 
-/// Everything that reads or changes the value, whatever its type turned out to be.
+/// Reads and modifies the value with commands for every type.
 fn exercise(session: &mut Session) {
     for (_, read) in VALUES {
         say(session, read);
@@ -182,7 +182,7 @@ fn damaged_payloads_are_refused_or_harmless() {
                 exercise(&mut session);
             }
         }
-        assert!(accepted < ATTEMPTS, "some damage is noticed: {commands:?}");
+        assert!(accepted < ATTEMPTS, "some corruption is detected: {commands:?}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keys that leave for another server: what is removed is what was given, and nothing newer.
+//! Deleting keys after `MIGRATE`: a key is deleted only if it is unchanged since it was sent.
 
 mod support;
 
@@ -10,7 +10,7 @@ fn departs(session: &mut Session, key: &str, digest: u128) -> String {
 
 fn digest(session: &Session, key: &str) -> u128 {
     let departing = session.engine.departing(session.db, key.as_bytes(), session.now_ms);
-    departing.expect("the key is there").digest
+    departing.expect("the key exists").digest
 }
 
 #[test]

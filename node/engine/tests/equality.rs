@@ -1,10 +1,9 @@
-//! Replicas that went through the same are the same.
+//! Determinism: replicas that apply the same commands reach the same state.
 //!
-//! Sequences of requests, made from the declarations of all commands there are, run on engines that
-//! differ in everything that must not matter: one is replaced by its restored snapshot at random
-//! moments, one has another hash seed, one has tables that were large once, one applies payloads as
-//! a follower does. Replies, digests, later random choices and what servers of another kind are told
-//! have to agree.
+//! Random requests, generated from the specs of all commands, run on engines that differ only in
+//! ways that must have no effect: one is restored from its snapshot at random points, one has a
+//! different hash seed, one has oversized hash tables, and one applies entry payloads as a follower
+//! does. Replies, digests, later random choices and the replication stream must all agree.
 
 mod support;
 
@@ -16,7 +15,7 @@ use support::generate::{commands, request};
 use support::reply::Reply;
 use support::session::Session;
 
-/// One request, and how much time passes before it.
+/// One request, and the time that passes before it.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     command: usize,
@@ -37,7 +36,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..150)
 }
 
-/// The words of a step.
+/// Generates the arguments of a step's request.
 fn words(engine: &Engine, step: Step) -> Vec<String> {
     let all = commands(engine);
     let (container, command) = all[step.command % all.len()];
@@ -49,7 +48,7 @@ fn run(session: &mut Session, words: &[String]) -> Reply {
     session.words(&words)
 }
 
-/// A session whose tables were large once.
+/// Returns a session whose hash tables have grown large and been emptied again.
 fn roomy(hash_seed: u8) -> Session {
     let mut session = Session::new(hash_seed);
     let keys: Vec<String> = (0..3000).map(|n| format!("{{t}}filler:{n}")).collect();
@@ -62,13 +61,12 @@ fn roomy(hash_seed: u8) -> Session {
     session
 }
 
-/// Whether a reply is the business of one node: it depends on when it read a key, or for reads that
-/// draw, on a seed that is not the stamp's.
+/// Returns whether a reply depends on node-local access statistics, which snapshots do not contain.
 fn is_local(words: &[String]) -> bool {
     words.iter().any(|word| ["idletime", "freq"].contains(&word.as_str()))
 }
 
-/// Draws from everything that is there.
+/// Runs randomized commands on every key and returns the replies.
 fn choices(session: &mut Session) -> Vec<Reply> {
     session.seed = 77;
     let mut found = Vec::new();
@@ -100,7 +98,7 @@ proptest! {
         let mut reseeded = Session::new(8);
         for session in [&mut straight, &mut restarted, &mut roomy, &mut reseeded] {
             run(session, &["SET".into(), "a".into(), "1".into()]);
-            // The feed's id has a part of it.
+            // The replication ID is derived from the entry's seed.
             session.seed = 1;
             run(session, &["quoris.feed".into(), "f".into()]);
         }
@@ -119,10 +117,10 @@ proptest! {
             if !is_local(&request) {
                 prop_assert_eq!(&found, &expected, "after a restart: {:?}", &request);
             }
-            prop_assert_eq!(&run(&mut roomy, &request), &expected, "with room: {:?}", &request);
+            prop_assert_eq!(&run(&mut roomy, &request), &expected, "with oversized tables: {:?}", &request);
             run(&mut reseeded, &request);
             prop_assert_eq!(&restarted.told, &straight.told, "after a restart: {:?}", &request);
-            prop_assert_eq!(&roomy.told, &straight.told, "with room: {:?}", &request);
+            prop_assert_eq!(&roomy.told, &straight.told, "with oversized tables: {:?}", &request);
         }
         let digest = straight.engine.digest();
         prop_assert_eq!(restarted.engine.digest(), digest);
@@ -174,7 +172,7 @@ proptest! {
                 let mut replies = Vec::new();
                 let mut reply =
                     quoris_resp::Writer::new(&mut replies, quoris_resp::Protocol::Resp2);
-                // What fails on the leader fails on the follower.
+                // A command that fails on the leader also fails on the follower.
                 let _ = applying.run(db, command, args, &mut reply);
             }
             told.push(applying.finish().told.take());
@@ -185,7 +183,7 @@ proptest! {
             prop_assert_eq!(follower.digest(), leader.engine.digest());
             leader.now_ms += 1500;
         }
-        let restored = Engine::restore(&follower.snapshot()).expect("its own");
+        let restored = Engine::restore(&follower.snapshot()).expect("a valid snapshot");
         prop_assert_eq!(restored.digest(), leader.engine.digest());
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's sample of expired keys.
+//! Active expiration: the leader's search for expired keys.
 
 mod support;
 
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use quoris_engine::{Expired, ExpiryPlace, Work};
 use support::session::Session;
 
-/// A step of the search for about seven keys.
+/// Runs one search step, limited to seven keys.
 fn step(session: &mut Session, now_ms: u64, place: &mut ExpiryPlace) -> Expired {
     session.engine.find_expired(now_ms, 7, place, &mut Work::of(usize::MAX))
 }
@@ -30,7 +30,7 @@ fn the_sample_finds_every_expired_key_of_every_database_and_no_other() {
     for _ in 0..1000 {
         let sample = step(&mut session, now_ms, &mut place).keys;
         assert!(sample.len() <= 7);
-        // What was sampled is proposed and removed, so that the next sample finds others.
+        // Delete the sampled keys as the leader would, so that the next step finds others.
         for (db, key) in sample {
             session.db = db;
             session.now_ms = now_ms;
@@ -55,7 +55,7 @@ fn the_sample_finds_hashes_with_expired_fields_until_they_are_removed() {
         session.words(&[&fields[..], &[b"gone", b"v"]].concat());
         session.words(&[b"HSET", key.as_bytes(), b"stays", b"v"]);
     }
-    // One field of a key that moves, one of a big hash, and one deadline that is taken back.
+    // Special cases: a removed TTL, a renamed key, and a large hash.
     session.line("SELECT 0", false);
     session.line("HPERSIST hash:0 FIELDS 1 gone", false);
     session.line("RENAME hash:2 moved", false);

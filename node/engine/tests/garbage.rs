@@ -1,10 +1,11 @@
-//! What takes long to drop leaves the engine with the effects of its entry, whatever removed it.
+//! Lazy freeing: values that are slow to drop are returned as garbage in the entry's effects,
+//! whichever command removed them.
 
 mod support;
 
 use support::session::Session;
 
-/// Elements of a collection that is big enough in every type.
+/// An element count above the lazy-free threshold.
 const MANY: usize = 40_000;
 
 fn run(session: &mut Session, line: &str) {
@@ -12,7 +13,7 @@ fn run(session: &mut Session, line: &str) {
     session.words(&words);
 }
 
-/// Makes a collection of `count` elements of 40 bytes at a key.
+/// Creates a collection of `count` 40-byte elements.
 fn fill(session: &mut Session, command: &str, key: &str, count: usize) {
     let texts: Vec<String> = (0..count).map(|n| format!("element:{n:032}")).collect();
     for part in texts.chunks(1000) {
@@ -40,15 +41,16 @@ const COMMANDS: [&str; 5] = ["RPUSH", "SADD", "HSET", "ZADD", "XADD"];
 fn a_big_value_of_every_type_is_handed_out_when_it_is_deleted() {
     for command in COMMANDS {
         let mut session = Session::new(1);
-        // Where elements share large pieces of memory, it takes more of them.
+        // Lists and streams pack many elements per allocation, so they need more to reach the
+        // threshold.
         let count = if matches!(command, "RPUSH" | "XADD") { 4 * MANY } else { MANY };
         fill(&mut session, command, "big", count);
         assert_eq!(session.garbage, 0, "{command} removes nothing");
         run(&mut session, "DEL big");
-        assert_eq!(session.garbage, 1, "what {command} made");
+        assert_eq!(session.garbage, 1, "a large value from {command} is freed lazily");
         fill(&mut session, command, "small", 200);
         run(&mut session, "DEL small");
-        assert_eq!(session.garbage, 0, "what {command} made is dropped at once");
+        assert_eq!(session.garbage, 0, "a small value from {command} is freed inline");
     }
 }
 

@@ -1,4 +1,4 @@
-//! A collection that has grown by parts is the same as one that a snapshot brought back at once.
+//! A collection that grew incrementally behaves the same as one restored from a snapshot.
 
 mod support;
 
@@ -19,7 +19,7 @@ fn grow(session: &mut Session, command: &str, key: &str, numbers: std::ops::Rang
     }
 }
 
-/// What a client can see of the order and of random choices.
+/// Returns replies that expose element order and random choices.
 fn looks(session: &mut Session) -> Vec<String> {
     [
         "HSCAN hash 0 COUNT 100",

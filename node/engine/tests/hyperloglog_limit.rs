@@ -1,4 +1,5 @@
-//! `hll-sparse-max-bytes` decides when registers become dense, and is part of the replicated state.
+//! `hll-sparse-max-bytes` determines when a `HyperLogLog` becomes dense. The setting is part of the
+//! replicated state.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! Commands that may return an element many times must not let a small request fill the memory.
+//! Commands that can return an element repeatedly must not let a small request exhaust memory.
 
 mod support;
 
@@ -6,7 +6,8 @@ use quoris_engine::{Engine, Seeds, Settings};
 use support::reply::Reply;
 use support::session::Session;
 
-/// An engine whose longest string, and so the longest reply of repetitions, is 1000 bytes.
+/// Returns a session whose maximum string length, and thus the limit on repetitive replies, is 1000
+/// bytes.
 fn session() -> Session {
     let mut session = Session::new(1);
     let settings = Settings { string_bytes_max: 1000, ..Settings::default() };
@@ -44,7 +45,7 @@ fn repetitions_are_limited_in_number_and_in_bytes() {
     }
 }
 
-/// What is there is returned, however much it is: only repetitions are limited.
+/// The limit applies only to repetition. Distinct elements are returned regardless of size.
 #[test]
 fn a_whole_collection_is_returned() {
     let mut session = session();
@@ -59,7 +60,7 @@ fn a_whole_collection_is_returned() {
     }
 }
 
-/// A word of the request is short, and what it stands for may be long.
+/// A short argument can refer to a large value, so repeating it amplifies the reply.
 #[test]
 fn the_same_is_returned_only_so_often() {
     let mut session = session();
@@ -87,7 +88,7 @@ fn the_same_is_returned_only_so_often() {
     {
         assert!(matches!(session.words(&request), Reply::Array(_)), "{request:?}");
     }
-    // Different keys may be as long as they are.
+    // Distinct keys are not limited.
     let names: Vec<String> = (0..50).map(|n| format!("key{n}")).collect();
     for name in &names {
         session.words(&[b"SET", name.as_bytes(), &long]);

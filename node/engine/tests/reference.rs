@@ -1,5 +1,5 @@
-//! The page `docs/commands.md`, made from the declarations of the engine's commands and compared with
-//! them.
+//! Generates the data command reference page from the command specs and compares it with the
+//! checked-in copy.
 
 #[path = "support/page.rs"]
 mod page;
@@ -8,19 +8,21 @@ use quoris_engine::commands::FAMILIES;
 use quoris_engine::spec::Group;
 
 const INTRODUCTION: &str = "\
-# Commands on data
+# Data commands
 
-What a node understands, family by family; the commands about connections, the server and the
-cluster have [a page of their own](commands-node.md). A name, its arguments and its errors are those of Redis
-8.8; `since` is the release of Redis (or Valkey) that brought it. The last column says what a user
-of Redis would notice.
+This page lists the data commands by family. Commands for connections, the server and the cluster
+are under [Server commands](commands-node.md). Names, arguments and errors match Redis 8.8. *Since*
+is the Redis (or Valkey) release that introduced the command. The last column lists differences from
+Redis.
 
-Three things differ everywhere. `HGETALL`, `SMEMBERS` and similar commands return elements in the
-same order on all replicas. That is insertion order until an element is deleted, and unspecified
-afterwards. Decimal numbers are read without C's hexadecimal form. A reply that repeats elements is
-limited to what the longest string may hold.
+Three differences apply to all commands:
 
-This page is made from the declarations of the commands, which `COMMAND DOCS` answers from too.
+- `HGETALL`, `SMEMBERS` and similar commands return elements in the same order on all replicas. This
+  is insertion order until an element is deleted, and unspecified afterward.
+- Floating-point arguments do not accept C's hexadecimal notation.
+- A reply that repeats elements is limited to the maximum string length (`proto-max-bulk-len`).
+
+This page is generated from the command declarations, which are also the source of `COMMAND DOCS`.
 ";
 
 const GROUPS: [(Group, &str); 13] = [
@@ -31,15 +33,15 @@ const GROUPS: [(Group, &str); 13] = [
     (Group::List, "Lists"),
     (Group::Set, "Sets"),
     (Group::SortedSet, "Sorted sets"),
-    (Group::Geo, "Geographic indexes"),
+    (Group::Geo, "Geospatial indexes"),
     (Group::HyperLogLog, "HyperLogLogs"),
     (Group::Stream, "Streams"),
     (Group::Scripting, "Scripts and functions"),
     (Group::Server, "Databases"),
-    (Group::Cluster, "Clusters"),
+    (Group::Cluster, "Cluster"),
 ];
 
-/// `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine --test reference` brings the page up to date.
+/// To update the page, run `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine --test reference`.
 #[test]
 fn the_page_is_up_to_date() {
     let all = page::named(FAMILIES.iter().copied().flatten());

@@ -1,4 +1,4 @@
-//! One test for each rule that keeps replicas equal: it fails when the rule is broken.
+//! One test for each determinism rule that keeps replicas identical.
 
 mod support;
 
@@ -63,7 +63,7 @@ fn random_choices_are_a_function_of_the_seed() {
     };
     assert_eq!(popped(5), popped(5));
     let different: BTreeSet<_> = (0..20).map(popped).collect();
-    assert!(different.len() > 15, "the seed decides, but {} choices came out", different.len());
+    assert!(different.len() > 15, "only {} distinct results for 20 seeds", different.len());
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_scan_returns_what_is_there_throughout_while_tables_grow_and_shrink() {
     let (mut found, mut cursor, mut round) = (BTreeSet::new(), b"0".to_vec(), 0);
     loop {
         let Reply::Array(parts) = session.words(&[b"SCAN", &cursor, b"COUNT", b"50"]) else {
-            panic!("a scan answers an array");
+            panic!("SCAN returns an array");
         };
         let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else { panic!("cursor and keys") };
         for key in keys {
@@ -109,7 +109,7 @@ fn a_scan_returns_what_is_there_throughout_while_tables_grow_and_shrink() {
         }
         let number =
             std::str::from_utf8(&cursor).ok().and_then(|digits| digits.parse::<u64>().ok());
-        assert!(number.expect("a number") < 1 << 53, "a double is exact up to here");
+        assert!(number.expect("a number") < 1 << 53, "the cursor fits in a double");
         round += 1;
         for n in 0..200 {
             let key = format!("{{t}}comes:{}", n + 200 * (round % 20));
@@ -119,7 +119,7 @@ fn a_scan_returns_what_is_there_throughout_while_tables_grow_and_shrink() {
         }
     }
     found.retain(|key| key.contains("stays:"));
-    assert_eq!(found.len(), 4000, "every key that was there throughout");
+    assert_eq!(found.len(), 4000, "every key that existed throughout the scan");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_scan_of_the_cluster_goes_through_a_slot_in_steps_and_then_to_the_next() {
     let (mut found, mut cursor, mut steps) = (BTreeSet::new(), b"0-{06S}-0".to_vec(), 0);
     while !cursor.starts_with(b"0-") || steps == 0 {
         let Reply::Array(parts) = session.words(&[b"CLUSTERSCAN", &cursor, b"COUNT", b"20"]) else {
-            panic!("a scan answers an array");
+            panic!("CLUSTERSCAN returns an array");
         };
         let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else { panic!("cursor and keys") };
         found.extend(keys.iter().map(|key| format!("{key:?}")));
@@ -206,25 +206,25 @@ fn a_digest_tells_order_expiry_database_and_encoding_apart() {
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
 }
 
-/// Which databases exist is a setting like any other, and a replica that never had the ones that
-/// went away applies what was proposed while they were there.
+/// `databases` is a replicated setting. A write proposed before it was lowered must apply
+/// identically on a replica whose snapshot never had that database.
 #[test]
 fn a_write_to_a_database_that_went_away_is_the_same_everywhere() {
     let mut straight = Session::new(1);
     assert_eq!(say(&mut straight, "SET a 1"), "OK");
     assert_eq!(say(&mut straight, "quoris.setting databases 4"), "OK");
     let mut restored = Session::new(1);
-    restored.engine = Engine::restore(&straight.engine.snapshot()).expect("its own");
+    restored.engine = Engine::restore(&straight.engine.snapshot()).expect("a valid snapshot");
     for session in [&mut straight, &mut restored] {
         session.db = 9;
         assert_eq!(say(session, "SET b 2"), "OK");
         let refusal = say(session, "quoris.setting databases 3");
-        assert!(refusal.contains("holds keys"), "{refusal}");
+        assert!(refusal.contains("contains keys"), "{refusal}");
         assert_eq!(session.engine.settings().databases, 4);
     }
     assert_eq!(straight.engine.digest(), restored.engine.digest());
-    // A reader that had selected it before is told, not answered from nowhere.
-    restored.engine = Engine::restore(&Session::new(1).engine.snapshot()).expect("its own");
+    // A read in a database that no longer exists returns an error.
+    restored.engine = Engine::restore(&Session::new(1).engine.snapshot()).expect("a valid snapshot");
     restored.db = 40;
     assert!(say(&mut restored, "GET b").contains("out of range"));
 }

@@ -1,8 +1,8 @@
-//! Replicas that ran the same scripts are the same.
+//! Determinism of scripts: replicas that run the same scripts reach the same state.
 //!
-//! Random scripts run on engines that differ in everything that must not matter: one is replaced by
-//! its restored snapshot at random moments, with a new interpreter; one has another hash seed; one
-//! has run other scripts before, so that its interpreter holds other things.
+//! Random scripts run on engines that differ only in ways that must have no effect: one is restored
+//! from its snapshot with a new interpreter at random points, one has a different hash seed, and
+//! one has an interpreter that has already run other scripts.
 
 mod support;
 
@@ -14,7 +14,7 @@ use quoris_script::LuaHost;
 use support::reply::Reply;
 use support::session::Session;
 
-/// So that a loop without end takes a moment only.
+/// A small step budget, so that infinite loops end quickly.
 const STEPS: u32 = 50_000;
 
 /// Statements: `$k` is a key, `$n` a small number, `$e` an expression, `$b` a block.
@@ -71,7 +71,7 @@ const EXPRESSIONS: &[&str] = &[
     "KEYS[1]",
 ];
 
-/// A script, from a seed.
+/// Generates a random script.
 fn script(rng: &mut Rng) -> String {
     let mut text = "local r, t = {}, {} ".to_owned();
     for _ in 0..=rng.below(6) {
@@ -82,7 +82,7 @@ fn script(rng: &mut Rng) -> String {
 }
 
 fn statement(rng: &mut Rng, text: &mut String, depth: u32) {
-    // Those that end a script stand at the end of the list, and are rare.
+    // The last five statements abort the script and are chosen rarely.
     let count = if rng.below(12) == 0 { STATEMENTS.len() } else { STATEMENTS.len() - 5 };
     let form = STATEMENTS[rng.below(count)];
     expand(rng, form, text, depth);
@@ -116,7 +116,7 @@ fn run(session: &mut Session, script: &str) -> Reply {
     session.words(&[b"EVAL", script.as_bytes(), b"1", b"{t}0", b"argument"])
 }
 
-/// What is drawn from everything that is there.
+/// Runs randomized commands on every key and returns the replies.
 fn choices(session: &mut Session) -> Vec<Reply> {
     let drawn = "local r = {} for i = 0, 3 do for _, c in ipairs{'SPOP', 'SRANDMEMBER', 'HRANDFIELD', \
         'ZRANDMEMBER', 'LPOP'} do r[#r + 1] = redis.pcall(c, '{t}' .. i) end end \
@@ -137,7 +137,7 @@ proptest! {
     ) {
         let mut replicas = [Session::new(7), Session::new(7), Session::new(8), Session::new(7)];
         replicas.iter_mut().for_each(host);
-        // The last one's interpreter has a past, of which nothing is in the data.
+        // Give the last replica's interpreter a history that leaves no trace in the data.
         for past in ["return ('x'):rep(1e6)", "local t = {} for i = 1, 1e4 do t[i] = 'k' .. i end"] {
             replicas[3].words(&[b"EVAL_RO", past.as_bytes(), b"0"]);
         }
@@ -155,7 +155,7 @@ proptest! {
             }
             prop_assert_eq!(&replies[1], &replies[0], "after a restart: {}", &script);
             prop_assert_eq!(&replies[2], &replies[0], "another seed: {}", &script);
-            prop_assert_eq!(&replies[3], &replies[0], "another past: {}", &script);
+            prop_assert_eq!(&replies[3], &replies[0], "with interpreter history: {}", &script);
             let digest = replicas[0].engine.digest();
             for replica in &replicas {
                 prop_assert_eq!(replica.engine.digest(), digest, "{}", &script);

@@ -1,18 +1,18 @@
-//! Whatever a script does, it ends: with an error that says why, in the same place on every replica,
-//! and the node unharmed.
+//! Every script terminates: it fails with a descriptive error at the same point on every replica,
+//! and the engine remains usable.
 
 mod support;
 
 use quoris_script::LuaHost;
 use support::session::Session;
 
-/// The budget of these scripts, so that they do not take long to use it up.
+/// A small step budget, so that the tests exhaust it quickly.
 const STEPS: u32 = 1_000_000;
 
 const ENDED: &str = "(error) ERR The script ran for more than 1000000 instructions and was ended";
 const MEMORY: &str = "(error) ERR The script needs more memory than a script may have";
 
-/// An engine whose scripts have a small budget; `others` have run in it before.
+/// Returns a session with a small script budget in which `others` have already run.
 fn session(hash_seed: u8, others: &[&str]) -> Session {
     let mut session = Session::new(hash_seed);
     session.engine.set_script_host(Box::new(LuaHost::new().with_budget(STEPS)));
@@ -25,7 +25,8 @@ fn run(session: &mut Session, script: &str) -> String {
     reply.render()
 }
 
-/// Runs scripts on replicas with different pasts. Each begins with a write that is counted.
+/// Runs each script on two replicas with different interpreter histories and checks the reply
+/// prefix. Each script first increments a counter.
 fn check(scripts: &[(&str, &str)]) {
     let mut replicas = [
         session(7, &[]),

@@ -1,7 +1,7 @@
 //! Runs the command scripts in `tests/scripts/<family>/<command>`.
 //!
-//! A script is read by a person first: a command behind a prompt, a rule, its reply as `redis-cli`
-//! shows it, a blank line (the format of the `goldenscript` crate).
+//! Scripts use the format of the `goldenscript` crate: commands after a prompt, a `---` separator,
+//! the replies as `redis-cli` prints them, and a blank line.
 //!
 //! ```text
 //! # A plain SET stores the value.
@@ -12,26 +12,28 @@
 //! "1"
 //! ```
 //!
-//! Words are split as `redis-cli` does, so `"\xff\n"` is two bytes. A session begins in database 0,
-//! in RESP2, at 1700000000000 ms, and seeds its entries 1, 2, 3 …; these change it:
+//! Arguments are split as in `redis-cli`, so `"\xff\n"` is two bytes. A session starts in database
+//! 0, in RESP2, at 1700000000000 ms, and seeds its entries with 1, 2, 3 and so on. These directives
+//! change that:
 //!
 //! * `> @now 1000`, `> @now +500`: set or advance the clock, in milliseconds;
 //! * `> @seed 7`, `> @db 3`, `> @resp3`, `> @resp2`;
-//! * `> @version 3`: replicas of an older release are among those that apply the entries;
+//! * `> @version 3`: apply entries at an older engine version;
 //! * `> @effects on`: show events and touched keys beneath each reply;
-//! * `> @ours`: this script is about something that a real server does in another way or not at all.
+//! * `> @ours`: the script tests behavior that differs from Redis or that Redis lacks.
 //!
-//! Three tags may stand before a prompt: `[sorted] > KEYS *` sorts the elements of the reply;
-//! `[seeded] > RANDOMKEY` says that the reply depends on the hash seed, and `[local] > OBJECT
-//! IDLETIME a` that it depends on what no snapshot holds.
+//! Three tags may precede a prompt. `[sorted] > KEYS *` sorts the elements of the reply.
+//! `[seeded] > RANDOMKEY` marks a reply that depends on the hash seed.
+//! `[local] > OBJECT IDLETIME a` marks one that depends on state that is not in snapshots.
 //!
-//! Every script runs straight, compared with the file; again with the engine replaced by its own
-//! restored snapshot before every command; and again under another hash seed. All must agree, in
-//! their replies and in the digest after every command.
-//! `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine --test scripts` rewrites the replies: review
-//! the difference. `SCRIPT=strings/set` runs the scripts whose path contains that text.
-//! `ORACLE=127.0.0.1:6390` compares with a real server instead; scripts that set the clock, show
-//! effects or are marked `@ours` are left out.
+//! Every script runs three times: normally, compared with the file; with the engine restored from
+//! its snapshot before every command; and with a different hash seed. All runs must agree on the
+//! replies and on the digest after every command.
+//!
+//! `UPDATE_GOLDENFILES=1 cargo test -p quoris-engine --test
+//! scripts` rewrites the expected replies; review the diff. `SCRIPT=strings/set` runs the scripts whose path contains that text. `ORACLE=127.0.0.1:6390`
+//! compares with a real Redis instead, skipping scripts that set the clock, show effects or are
+//! marked `@ours`.
 
 mod support;
 
@@ -42,7 +44,7 @@ use std::path::{Path, PathBuf};
 use goldenscript::{Command, Context, Runner};
 use support::session::Session;
 
-/// How a run differs from a plain one.
+/// The variant of a script run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Straight,
@@ -51,7 +53,7 @@ enum Way {
 }
 
 impl Way {
-    /// Whether a command with these tags may be answered differently.
+    /// Returns whether a command with these tags may reply differently than in the plain run.
     fn may_differ(self, tags: &BTreeSet<String>) -> bool {
         match self {
             Way::Straight => false,
@@ -61,13 +63,13 @@ impl Way {
     }
 }
 
-/// Runs one script in one way.
+/// Runs one script in one mode.
 struct Script {
     way: Way,
     session: Session,
     /// Reply and digest of each command.
     outcomes: Vec<(String, u128)>,
-    /// Those of the straight run.
+    /// The outcomes of the plain run.
     expected: Vec<(String, u128)>,
 }
 
@@ -83,7 +85,7 @@ impl Runner for Script {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
-        assert!(command.args.is_empty(), "commands stand behind a prompt: > {command}");
+        assert!(command.args.is_empty(), "commands must follow a prompt: > {command}");
         if self.way == Way::Snapshots {
             self.session.restart();
         }
@@ -116,7 +118,7 @@ fn scripts() -> Vec<PathBuf> {
     found
 }
 
-/// Runs one script in all ways; panics with what differs.
+/// Runs one script in all modes and panics on any difference.
 fn check(path: &Path) {
     let input = std::fs::read_to_string(path).expect("a readable script");
     let mut straight = Script::new(Way::Straight);
@@ -145,7 +147,7 @@ fn every_script_gives_its_replies_in_every_way() {
     assert!(failed.is_empty(), "these scripts failed: {failed:#?}");
 }
 
-/// The same commands sent to a real server.
+/// Runs the same scripts against a real Redis.
 mod oracle {
     use std::io::{Read as _, Write as _};
     use std::net::TcpStream;
@@ -159,7 +161,7 @@ mod oracle {
 
     impl Oracle {
         fn line(&mut self, line: &str) -> Reply {
-            // One write: two would wait for each other's acknowledgement.
+            // Use a single write to avoid the delay from Nagle's algorithm and delayed ACKs.
             let request = format!("{line}\r\n");
             self.stream.write_all(request.as_bytes()).expect("the oracle listens");
             let (mut bytes, mut piece) = (Vec::new(), [0; 8192]);
@@ -195,7 +197,7 @@ mod oracle {
         }
     }
 
-    /// Keeps replies that a seed decides out of the comparison.
+    /// Excludes seed-dependent and node-local replies from the comparison.
     struct Unseeded<R>(R);
 
     impl<R: Runner<Command = Command>> Runner for Unseeded<R> {

@@ -1,4 +1,4 @@
-//! Slots that move from one engine to another, while commands of all kinds run.
+//! Slot migration between two engines, concurrent with random commands.
 
 mod support;
 
@@ -23,7 +23,7 @@ fn say(session: &mut Session, line: &str) -> String {
     session.line(line, false).trim_end().to_string()
 }
 
-/// Has an engine change the state of slots.
+/// Applies a slot state change and returns the reply.
 fn change(session: &mut Session, change: &str, attempt: u64, slots: &SlotSet) -> String {
     let job = "07".repeat(20);
     say(session, &format!("quoris.slots {change} {job} {attempt} {slots}"))
@@ -35,14 +35,14 @@ fn import(session: &mut Session, attempt: u64, parcel: &[u8]) -> Reply {
 }
 
 fn is_refused(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with("TRYAGAIN") || text.contains("while slots move"))
+    matches!(reply, Reply::Error(text) if text.starts_with("TRYAGAIN") || text.contains("while slots are migrating"))
 }
 
 fn slots_of<'k>(keys: impl IntoIterator<Item = &'k str>) -> SlotSet {
     keys.into_iter().map(|key| Slot::of_key(key.as_bytes())).collect()
 }
 
-/// One command with a word, or several, for each number.
+/// Runs `start` with the arguments `each(n)` for every `n` below `count`, in batches of 1000.
 fn many(
     run: &mut impl FnMut(&[String]),
     count: usize,
@@ -56,7 +56,8 @@ fn many(
     }
 }
 
-/// Values that leave in parts, under the keys that random requests use.
+/// Creates values large enough to be exported in several chunks, at the keys that random requests
+/// use.
 fn fill(run: &mut impl FnMut(&[String]), count: usize) {
     let mut say = |line: &str| run(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
     say(&format!("SETRANGE {{t}}e {} end", 300 * count));
@@ -82,11 +83,11 @@ fn fill(run: &mut impl FnMut(&[String]), count: usize) {
     say("PEXPIRE {crowd}timed 90000");
 }
 
-/// A move between two engines, beside one that nothing leaves.
+/// A migration between two engines, plus a reference engine that never migrates.
 struct World {
     source: Session,
     target: Session,
-    /// What the target's followers have.
+    /// A follower of the target shard.
     follower: Session,
     whole: Session,
     slots: SlotSet,
@@ -105,7 +106,7 @@ impl World {
         World { source, target, follower, whole, slots, attempt, is_sealed, random }
     }
 
-    /// The same request where the slots are and where they stay.
+    /// Runs a request on the source and, unless it is rejected there, on the reference engine.
     fn run(&mut self, words: &[String]) {
         self.whole.seed = self.source.seed;
         self.whole.now_ms = self.source.now_ms;
@@ -122,7 +123,7 @@ impl World {
         }
         let all = commands(&self.source.engine);
         let (container, command) = all[self.random.below(all.len())];
-        // Where a key has gone is the source's to say, and expiry waits for the target.
+        // Skip internal commands, which only a leader proposes.
         if command.spec.name.starts_with("quoris.") {
             return;
         }
@@ -139,7 +140,7 @@ impl World {
         }
     }
 
-    /// Tells the target and its follower.
+    /// Applies a slot state change on the target and its follower.
     fn change_target(&mut self, what: &str) {
         for session in [&mut self.target, &mut self.follower] {
             assert_eq!(change(session, what, self.attempt, &self.slots), "OK");
@@ -152,7 +153,7 @@ impl World {
         self.source.engine.begin_export(JOB, self.slots.clone());
     }
 
-    /// Sends a parcel; true if nothing is left.
+    /// Exports and imports one chunk. Returns `true` if no keys remain.
     fn send(&mut self) -> bool {
         let (mut parcel, mut work) = (Vec::new(), Work::of(1 + self.random.below(300)));
         let exported = self.source.engine.export(JOB, &mut parcel, &mut work).expect("begun");
@@ -162,7 +163,7 @@ impl World {
                 assert!(matches!(reply, Reply::Integer(1..)), "{reply:?}");
             }
         }
-        assert_eq!(say(&mut self.target, "DBSIZE"), "(integer) 0", "nobody sees it yet");
+        assert_eq!(say(&mut self.target, "DBSIZE"), "(integer) 0", "staged keys are invisible");
         exported.keys_left == 0
     }
 
@@ -171,7 +172,7 @@ impl World {
         self.is_sealed = true;
     }
 
-    /// Gives up an attempt, wherever it is, and begins anew.
+    /// Aborts the current attempt at whatever stage it is in and starts a new one.
     fn interrupt(&mut self) {
         if self.is_sealed {
             assert_eq!(change(&mut self.source, "serve", self.attempt, &self.slots), "OK");
@@ -196,25 +197,26 @@ impl World {
                 (&self.source, &self.target)
             };
             assert_eq!(here.engine.slot_digest(slot), self.whole.engine.slot_digest(slot));
-            assert_eq!(there.engine.slot_digest(slot), 0, "{slot:?} is in one place");
+            assert_eq!(there.engine.slot_digest(slot), 0, "{slot:?} has exactly one owner");
         }
         restart(&mut self.follower);
         assert_eq!(self.follower.engine.digest(), self.target.engine.digest());
     }
 }
 
-/// Restarts an engine that has nothing left to drop, so that it counts as its successor does.
+/// Purges dropped slots and then restarts the engine, so that its counters match those of the
+/// restored engine.
 fn restart(session: &mut Session) {
     session.engine.snapshot();
     while !session.engine.purge(&mut Work::of(10)) {}
     session.restart();
 }
 
-/// What a snapshot in pieces amounts to.
+/// Loads an engine from an incrementally written snapshot.
 fn restore(body: &[u8]) -> Engine {
     let mut loader = Loader::of_state();
     loader.take(body).expect("a snapshot");
-    loader.finish().expect("a whole one")
+    loader.finish().expect("a complete snapshot")
 }
 
 proptest! {
@@ -297,7 +299,7 @@ fn big_values_leave_and_arrive_in_small_steps() {
         let exported = world.source.engine.export(JOB, &mut parcel, &mut work).expect("begun");
         assert!(matches!(import(&mut world.target, 1, &parcel), Reply::Integer(_)));
         (steps, most) = (steps + 1, most.max(work.done()));
-        // A snapshot can hold a part of a value.
+        // A snapshot may contain a partially imported value.
         if steps % 50 == 0 {
             world.target.restart();
         }
@@ -340,7 +342,7 @@ fn a_big_value_that_keeps_changing_waits_for_the_seal() {
             waits += 1;
         }
     }
-    assert!(waits > 150, "it is not sent again and again: {waits}");
+    assert!(waits > 150, "the value is not resent repeatedly: {waits}");
     assert_eq!(change(&mut source, "seal", 1, &slots), "OK");
     while send(&mut source).0.keys_left > 0 {}
     let slot = Slot::of_key(b"a");
@@ -404,7 +406,7 @@ fn nobody_sees_or_touches_what_is_arriving() {
     let mut parcel = Vec::new();
     let exported = source.engine.export(JOB, &mut parcel, &mut Work::of(1000)).expect("begun");
     assert_eq!((exported.keys_sent, exported.keys_left, exported.is_walked), (3, 0, true));
-    assert_eq!(import(&mut target, 1, &parcel), Reply::Integer(4), "and the database");
+    assert_eq!(import(&mut target, 1, &parcel), Reply::Integer(4), "three keys and one database record");
     target.restart();
     target.now_ms += 100;
     let found = target.engine.find_expired(
@@ -425,14 +427,14 @@ fn nobody_sees_or_touches_what_is_arriving() {
     for _ in 0..50 {
         assert_eq!(say(&mut target, "RANDOMKEY"), "\"b\"");
     }
-    assert!(say(&mut target, "SWAPDB 0 1").contains("while slots move"));
+    assert!(say(&mut target, "SWAPDB 0 1").contains("while slots are migrating"));
     assert_eq!(say(&mut target, "FLUSHALL"), "OK");
     assert_eq!(say(&mut target, "DBSIZE"), "(integer) 0");
     assert_eq!(target.engine.keyspace().database(0).slot_len(Slot::of_key(b"a")), 0);
     assert_eq!(change(&mut target, "serve", 1, &slots), "OK");
     assert_eq!(say(&mut target, "DBSIZE"), "(integer) 3");
     assert_eq!(say(&mut target, "GET {a}s"), "\"1\"");
-    assert_eq!(say(&mut target, "GET a"), "(nil)", "its time is over");
+    assert_eq!(say(&mut target, "GET a"), "(nil)", "the key has expired");
 }
 
 #[test]

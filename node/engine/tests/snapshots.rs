@@ -1,4 +1,4 @@
-//! A snapshot is the state of one moment, whatever happens while it is being written.
+//! Incremental snapshots and digests capture a point in time, regardless of concurrent writes.
 
 mod support;
 
@@ -16,7 +16,7 @@ fn run(session: &mut Session, words: &[String]) {
     session.words(&words);
 }
 
-/// One command with a word for each number.
+/// Runs `start` with the arguments `each(n)` for 8000 values of `n`, in batches of 1000.
 fn many(session: &mut Session, start: &[&str], each: impl Fn(usize) -> Vec<String>) {
     for from in (0..8000).step_by(1000) {
         let mut words: Vec<String> = start.iter().map(|word| (*word).to_owned()).collect();
@@ -25,7 +25,8 @@ fn many(session: &mut Session, start: &[&str], each: impl Fn(usize) -> Vec<Strin
     }
 }
 
-/// Values that are written in pieces, under the keys that random requests use, and many small ones.
+/// Returns a session with many small keys, and with values large enough to be written in several
+/// chunks at the keys that random requests use.
 fn crowded() -> Session {
     let mut session = Session::new(3);
     many(&mut session, &["RPUSH", "a"], |n| vec![format!("element-{n}")]);
@@ -45,17 +46,17 @@ fn crowded() -> Session {
     session
 }
 
-/// What a snapshot in pieces amounts to.
+/// Loads an engine from an incrementally written snapshot.
 fn restore(body: &[u8]) -> Result<Engine, RdbError> {
     let mut loader = Loader::of_state();
-    // In small bites, so that records are cut everywhere.
+    // Use small chunks so that records are split at arbitrary offsets.
     for bite in body.chunks(1013) {
         loader.take(bite)?;
     }
     loader.finish()
 }
 
-/// Goes on with a digest until it is complete.
+/// Runs an incremental digest to completion.
 fn finish_digest(engine: &mut Engine) -> u128 {
     let mut buffer = Vec::new();
     std::iter::repeat_with(|| engine.continue_digest(&mut buffer))
@@ -64,14 +65,14 @@ fn finish_digest(engine: &mut Engine) -> u128 {
         .expect("endless")
 }
 
-/// Something random happens to a crowded state.
+/// Applies a few random commands.
 fn disturb(session: &mut Session, random: &mut Rng) {
     for _ in 0..random.below(4) {
         session.now_ms += random.below(50) as u64;
         let all = commands(&session.engine);
         let (container, command) = all[random.below(all.len())];
         let words = request(command, container, random);
-        // Whoever empties everything leaves nothing to test.
+        // Skip most `FLUSHALL` commands, which would leave nothing to test.
         if !words[0].eq_ignore_ascii_case("flushall") || random.below(20) == 0 {
             run(session, &words);
         }
@@ -111,7 +112,7 @@ proptest! {
                 steps += 1;
                 disturb(&mut session, &mut random);
             }
-            prop_assert!(round > 0 || steps > 50, "{} steps are no test", steps);
+            prop_assert!(round > 0 || steps > 50, "{} steps are too few for a meaningful test", steps);
             let restored = restore(&body).expect("a snapshot");
             prop_assert_eq!(restored.digest(), before);
         }
@@ -132,7 +133,7 @@ proptest! {
                 steps += 1;
                 disturb(&mut session, &mut random);
             };
-            prop_assert!(round > 0 || steps > 50, "{} steps are no test", steps);
+            prop_assert!(round > 0 || steps > 50, "{} steps are too few for a meaningful test", steps);
             prop_assert_eq!(digest, before);
             prop_assert!(!session.engine.is_digesting());
         }
@@ -158,7 +159,7 @@ fn a_step_writes_little_whatever_the_state_looks_like() {
     let mut session = crowded();
     many(&mut session, &["MSET"], |n| vec![format!("gone:{n}"), "x".repeat(500)]);
     session.engine.begin_snapshot(false);
-    // The disk keeps the snapshot waiting meanwhile.
+    // Simulate a slow disk: many keys are deleted before the first snapshot step.
     many(&mut session, &["DEL"], |n| vec![format!("gone:{n}")]);
     assert!((4_000_000..6_000_000).contains(&session.engine.aside_bytes()));
     let (mut longest, mut goes_on) = (0, true);

@@ -1,8 +1,8 @@
-//! Streams that move between the engine and a real server by `DUMP` and `RESTORE`.
+//! Transfers streams between the engine and a real Redis with `DUMP` and `RESTORE`.
 //!
-//! Runs with `ORACLE=127.0.0.1:6390`, as the scripts do. Redis 7.0 does not know when a consumer last
-//! got an entry, and so cannot load what is written for 7.2; what goes that way is rewritten in the
-//! older version first.
+//! Runs only if `ORACLE` is set, for example to `127.0.0.1:6390`. Redis 7.0 has no consumer active
+//! time and cannot load the 7.2 format, so payloads sent to it are first converted to the older
+//! format.
 
 mod support;
 
@@ -43,7 +43,8 @@ fn ours(session: &mut Session, line: &str) -> Reply {
     session.words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
-/// What builds a stream with gaps, nodes of several shapes, groups, consumers and pending entries.
+/// Generates commands that build a stream with gaps, differently shaped nodes, groups, consumers
+/// and pending entries.
 fn history(rng: &mut Rng) -> Vec<String> {
     let mut lines = vec!["XGROUP CREATE s g 0 MKSTREAM".to_string()];
     let mut ms = 0;
@@ -65,7 +66,7 @@ fn history(rng: &mut Rng) -> Vec<String> {
     lines
 }
 
-/// What must be the same on both sides; times are left out.
+/// Queries whose replies must match on both sides. None of them returns times.
 const QUESTIONS: [&str; 4] =
     ["XRANGE s - +", "XREVRANGE s + - COUNT 7", "XINFO STREAM s", "XPENDING s g"];
 
@@ -73,7 +74,7 @@ fn compare(session: &mut Session, oracle: &mut Oracle, seed: u64) {
     for question in QUESTIONS {
         let (mut our, mut their) = (ours(session, question), oracle.line(question));
         if let (Reply::Array(our), Reply::Array(their)) = (&mut our, &mut their) {
-            // The nodes of a radix tree are Redis's alone.
+            // The radix tree node count is specific to Redis's implementation.
             let name = |reply: &Reply| *reply == Reply::Bulk(b"radix-tree-nodes".to_vec());
             if let Some(at) = our.iter().position(name) {
                 our.remove(at + 1);
@@ -84,7 +85,7 @@ fn compare(session: &mut Session, oracle: &mut Oracle, seed: u64) {
     }
 }
 
-/// The checksum of payloads: CRC-64 with the polynomial of Jones, reflected.
+/// The payload checksum: reflected CRC-64/Jones.
 fn crc64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |crc, byte| {
         (0..8).fold(crc ^ u64::from(*byte), |crc: u64, _| {
@@ -93,10 +94,10 @@ fn crc64(bytes: &[u8]) -> u64 {
     })
 }
 
-/// Our payload as Redis 7.0 would have written it.
+/// Converts a Quoris payload to the Redis 7.0 format.
 fn for_7_0(payload: &[u8]) -> Vec<u8> {
     let mut bytes = payload[..payload.len() - 10].to_vec();
-    assert_eq!(bytes[0], 21, "the type of 7.2");
+    assert_eq!(bytes[0], 21, "the RDB stream type of Redis 7.2");
     bytes[0] = 19;
     for consumer in CONSUMERS {
         let name = [&[consumer.len() as u8], consumer.as_bytes()].concat();
@@ -138,7 +139,7 @@ fn streams_move_both_ways() {
         let reply = oracle.words(&[b"RESTORE", b"s", b"0", &payload, b"REPLACE"]);
         assert_eq!(reply, Reply::Simple("OK".into()), "seed {seed}");
         compare(&mut session, &mut oracle, seed);
-        // Nodes have the same boundaries, so that approximate trimming still agrees.
+        // Node boundaries are preserved, so approximate trimming still agrees.
         for most in [180, 90, 20, 0] {
             let line = format!("XTRIM s MAXLEN ~ {most}");
             assert_eq!(ours(&mut session, &line), oracle.line(&line), "seed {seed}: {line}");

@@ -1,5 +1,5 @@
-//! What followers of another kind are told of a change to a big collection is about as long as the change,
-//! not as the collection: telling it must not hold up the node.
+//! The replication stream for a change to a large collection is proportional to the change, not to
+//! the collection, so that propagation cannot stall the node.
 
 mod support;
 
@@ -7,14 +7,14 @@ use quoris_engine::{Engine, Rng, Run};
 use support::generate::{commands, request};
 use support::session::Session;
 
-/// Elements of each collection.
+/// Number of elements per collection.
 const ELEMENTS: usize = 600;
-/// Requests for each command.
+/// Number of requests per command.
 const REQUESTS: usize = 12;
-/// What any command may take to tell, beside what it was asked and has answered.
+/// Bytes that any command may propagate, in addition to a multiple of its request and reply size.
 const BYTES: usize = 4096;
 
-/// They write whole keys, however long that takes, or remove them entry by entry.
+/// Commands that are exempt because they write whole keys or remove entries one by one.
 const WHOLE: [&str; 22] = [
     "bitop",
     "georadius",
@@ -47,7 +47,7 @@ fn run(session: &mut Session, line: &str) -> usize {
     std::mem::take(&mut session.told).len()
 }
 
-/// A big collection of each type under the keys that requests are made for.
+/// Returns a session with a large collection of each type at the keys that generated requests use.
 fn full() -> Session {
     let mut session = Session::new(7);
     for n in 0..ELEMENTS {
@@ -91,9 +91,9 @@ fn a_change_is_told_and_not_the_collection() {
             let reply = session.words(&bytes).render();
             let told = std::mem::take(&mut session.told);
             let allowed = BYTES + 4 * (words.concat().len() + reply.len());
-            assert!(told.len() <= allowed, "{words:?} tells {} bytes", told.len());
+            assert!(told.len() <= allowed, "{words:?} propagates {} bytes", told.len());
             if !told.is_empty() {
-                session.engine = Engine::restore(&snapshot).expect("its own");
+                session.engine = Engine::restore(&snapshot).expect("a valid snapshot");
             }
         }
     }
@@ -116,6 +116,6 @@ fn what_expires_or_is_trimmed_is_told_by_itself() {
         "RENAME b c",
     ] {
         let told = run(&mut session, line);
-        assert!(told < 1000, "{line} tells {told} bytes");
+        assert!(told < 1000, "{line} propagates {told} bytes");
     }
 }

@@ -1,7 +1,7 @@
-//! Runs what clients have written when it comes back from the log.
+//! Applies a committed batch that this node proposed.
 //!
-//! The commands of a batch write their replies directly to the outputs of the sessions that sent
-//! them, which is why this is here and not in [`quoris_shard`].
+//! Its commands write their replies directly to the output buffers of the sessions that sent them,
+//! which is why this loop is here and not in [`quoris_shard`].
 
 use std::rc::Rc;
 
@@ -52,7 +52,7 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
                 apart => apart,
             };
             if let Some(apart) = apart {
-                // It may look at the engine itself.
+                // Release the engine, because the command may borrow it.
                 let suspended = applying.suspend();
                 drop(engine);
                 runner.run_apart(apart, item, &share.session, &mut output);
@@ -86,7 +86,7 @@ pub(crate) fn run(gateway: &Rc<Gateway>, stamp: Stamp, batch: &Batch) -> (Effect
     (applying.finish(), writers)
 }
 
-/// Asks for the memory that up to sixteen items will touch.
+/// Prefetches the memory that up to sixteen items will access.
 fn prefetch(gateway: &Gateway, engine: &Engine, batch: &Batch, items: &[Item]) {
     if items.len() < 2 {
         return;
@@ -99,34 +99,34 @@ fn prefetch(gateway: &Gateway, engine: &Engine, batch: &Batch, items: &[Item]) {
     engine.prefetch(&upcoming);
 }
 
-/// What running the items of a batch takes.
+/// State for running the items of one batch.
 struct BatchRunner<'a> {
     gateway: &'a Rc<Gateway>,
     batch: &'a Batch,
     now_ms: u64,
     tally: Tally<'a>,
-    /// The transaction that is being run.
+    /// The transaction in progress, if any.
     exec: Option<Exec<'a>>,
     /// How many of the batch's internal commands have run.
     internal: usize,
 }
 
-/// What runs while the entry is suspended.
+/// An item that runs while the entry is suspended and the engine is not borrowed.
 #[derive(Clone, Copy)]
 enum Apart {
-    /// A command of the node.
+    /// A command that the node handles itself.
     Node,
-    /// A script that only reads.
+    /// A read-only script.
     Script(ReadsBecause),
 }
 
-/// How far a transaction has come.
+/// Progress of a running transaction.
 struct Exec<'a> {
-    /// Where it stands in the batch.
+    /// The `EXEC` item.
     head: &'a Item,
-    /// Where its reply begins.
+    /// Offset of the `EXEC` reply in the output buffer.
     mark: usize,
-    /// How many of its commands are still to run.
+    /// Number of queued commands that have not run yet.
     left: u32,
 }
 
@@ -141,13 +141,13 @@ impl<'a> BatchRunner<'a> {
                 (self.gateway.registry.entry(caller.number).command, self.batch.args(caller));
             let mut said = Vec::new();
             let mut reply = Writer::new(&mut said, Protocol::Resp2);
-            // It cannot fail, and would do so everywhere.
+            // Internal commands cannot fail, and a failure would be the same on every replica.
             let _ = applying.run(0, command, args, &mut reply);
             self.internal += 1;
         }
     }
 
-    /// How an item runs that is no matter of the entry alone.
+    /// Returns how to run `item` if it is known in advance to need the entry suspended.
     #[inline]
     fn apart(&self, item: &Item) -> Option<Apart> {
         let is_script = || self.gateway.registry.entry(item.number).as_read.is_some();
@@ -158,7 +158,8 @@ impl<'a> BatchRunner<'a> {
         }
     }
 
-    /// Runs an item. Returns how it has to run instead, if it turns out that it cannot in the entry.
+    /// Runs an item inside the entry. Returns `Some` if it turns out that it must run detached
+    /// instead.
     #[inline]
     fn run(
         &mut self,
@@ -193,7 +194,7 @@ impl<'a> BatchRunner<'a> {
                 }
                 result
             }
-            // Nobody will see what it finds.
+            // The connection is closing, so the reply would be discarded.
             Kind::Read if session.ending() == Ending::Now => return None,
             Kind::Read | Kind::Look => {
                 self.tally.before(entry);
@@ -208,7 +209,7 @@ impl<'a> BatchRunner<'a> {
                 reply.array(count as usize);
                 return None;
             }
-            Kind::Node => unreachable!("it runs while the entry is suspended"),
+            Kind::Node => unreachable!("node commands run while the entry is suspended"),
         };
         let time =
             if is_again { Some(self.tally.after_again(entry)) } else { self.tally.after(entry) };
@@ -243,14 +244,14 @@ impl<'a> BatchRunner<'a> {
         None
     }
 
-    /// The circumstances of a read. All of a transaction happens at the time of its entry.
+    /// Returns the context of a read. Reads inside a transaction use the entry's timestamp.
     fn read_at(&self, item: &Item, session: &Session) -> ReadAt {
         let entry = self.gateway.registry.entry(item.number);
         let now_ms = if self.exec.is_some() { 0 } else { self.now_ms };
         self.gateway.read_at(session, entry, item.db, now_ms)
     }
 
-    /// An attempt to serve one who waits has been made. True if the wait goes on.
+    /// Handles the result of a retry for a blocked client. Returns `true` if it stays blocked.
     fn after_again(&self, session: &Rc<Session>, ran: &Ran<'_>, found: bool) -> bool {
         if found {
             self.gateway.observed_serving(ran);
@@ -261,7 +262,8 @@ impl<'a> BatchRunner<'a> {
         !found
     }
 
-    /// A command that can wait has run. True if it does, and its reply is none.
+    /// Handles the first attempt of a blocking command. Returns `true` if the client blocks, in
+    /// which case the reply must be discarded.
     fn after_try(
         &self,
         engine: &Engine,
@@ -274,7 +276,7 @@ impl<'a> BatchRunner<'a> {
         let waits = asks && session.ending() == Ending::Open;
         let early_end = self.gateway.end_of_try(session);
         if waits {
-            // Whether it was slow shows when it is served.
+            // The slow log check happens when the client is served.
             self.gateway.observed(&Ran { time: None, ..*ran });
             let now = (engine, Instant::now(), self.gateway.expiry_ms(self.now_ms));
             self.gateway.let_wait(session, Waiter::new(entry, &args, db, now), early_end);
@@ -282,7 +284,7 @@ impl<'a> BatchRunner<'a> {
         waits
     }
 
-    /// Runs an item for which nobody may have borrowed the engine.
+    /// Runs an item that requires the engine not to be borrowed.
     fn run_apart(
         &mut self,
         apart: Apart,
@@ -302,7 +304,7 @@ impl<'a> BatchRunner<'a> {
                     self.tally.before(entry);
                     self.gateway.observed_ahead(session, entry, args, item.db);
                 }
-                let command = entry.as_read.expect("it is a script");
+                let command = entry.as_read.expect("the command is a script");
                 let (at, as_read) = (self.read_at(item, session), AsRead { command, because });
                 self.gateway.read_script(session, (entry, as_read), at, args, output);
             }
@@ -311,7 +313,8 @@ impl<'a> BatchRunner<'a> {
         self.gateway.observed(&Ran { session, entry, args, db: item.db, time });
     }
 
-    /// Ends the reply that began at `mark`. The reply to EXEC ends with that of its last command.
+    /// Completes the reply that starts at `reply_start`. The `EXEC` reply ends with that of its
+    /// last command.
     #[inline]
     fn close(&mut self, item: &'a Item, session: &Session, output: &mut Vec<u8>, mark: usize) {
         let (entry, args) = (self.gateway.registry.entry(item.number), self.batch.args(item));

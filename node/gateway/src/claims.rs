@@ -1,4 +1,4 @@
-//! Finds standalone nodes at the addresses of silent members, and stops them from serving.
+//! Detects standalone nodes at the addresses of unresponsive members and stops them from serving.
 //!
 //! A member that lost its data directory has lost the cluster secret too, unless that comes from
 //! `cluster-secret-file`, so it cannot authenticate its former peers on the bus. They connect to its

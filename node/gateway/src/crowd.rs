@@ -1,7 +1,7 @@
-//! How many clients a node can have, and how much memory they may take together.
+//! Limits on client memory: `maxmemory-clients` and the query and output buffer limits.
 //!
-//! Every client is weighed when its task has run, and when it has left something unread. So the sum is
-//! right at any time without a look at thousands who are at rest.
+//! A client's memory usage is updated after its task runs and whenever it leaves output unread. The
+//! total is therefore always current without scanning idle clients.
 
 use std::cmp::Reverse;
 
@@ -12,12 +12,12 @@ use crate::flush::cut_off;
 use crate::gateway::Gateway;
 use crate::session::{Ending, Session};
 
-/// Less than this would keep everybody out.
+/// Lower bound for `maxmemory-clients`; a smaller limit would evict every client.
 const LIMIT_MIN: u64 = 128 << 10;
 
 impl Gateway {
-    /// Accounts for what a client occupies now. If that is too much with all others, those who occupy
-    /// most are closed.
+    /// Records the client's current memory usage and evicts the largest clients if the total
+    /// exceeds the limit.
     pub(crate) fn weigh(&self, session: &Session) {
         if !session.authenticated.get() {
             self.limit_unauthenticated(session);
@@ -58,9 +58,8 @@ impl Gateway {
         self.sessions.weigh(client, 0);
     }
 
-    /// Closes a client if too much has been written for it already, while there is more to come: a short
-    /// request can ask for a large value a thousand times.
-    /// The output of a closed client is discarded.
+    /// Closes a client whose output exceeds a limit while more replies are still being produced,
+    /// and discards its output. A short pipeline can request a large value thousands of times.
     pub(crate) fn check_output(&self, client: &Session, output: &mut Vec<u8>) {
         let bytes = output.len();
         if client.ending() != Ending::Now {
@@ -78,7 +77,7 @@ impl Gateway {
         }
     }
 
-    /// The most bytes of an incomplete request or a queued transaction.
+    /// Returns the size limit for an incomplete request or a queued transaction.
     pub(crate) fn query_bytes_max(&self) -> usize {
         self.config.borrow().client_query_buffer_limit().min(self.shard.request_bytes_max())
     }

@@ -1,8 +1,8 @@
-//! `activedefrag`: giving back memory that lies unused between keys.
+//! Active defragmentation (`activedefrag`).
 //!
-//! When most keys of one size have gone, the few that are left keep all their pages. So every key is
-//! allocated anew while the allocator fills its oldest pages first, and the others become empty. It is this
-//! node's own business: no entry is written, and followers do it for themselves.
+//! After most keys of a size class are deleted, the remaining ones keep all of its pages in use. A
+//! defragmentation pass reallocates every key while the allocator prefers its oldest pages, which
+//! empties the others. The pass is local to each replica and writes no log entry.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,22 +15,22 @@ use tokio::time::sleep;
 use crate::gateway::Gateway;
 
 const STEP: Chore = Chore::new("active-defrag-cycle", 8000);
-/// Between two looks at how much is unused.
+/// Interval between fragmentation checks.
 const LOOK: Duration = Duration::from_secs(1);
-/// Between two steps: clients come first.
+/// Delay between steps, during which clients are served.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// What there is to tell of it.
+/// Defragmentation status for `INFO`.
 #[derive(Default)]
 pub(crate) struct Defrag {
     pub(crate) is_running: Cell<bool>,
-    /// Keys that were moved.
+    /// Number of keys reallocated.
     pub(crate) moved: Cell<u64>,
 }
 
-/// Walks over all keys whenever that is worth it, until it is dropped.
+/// Runs a pass over all keys whenever fragmentation exceeds the thresholds, until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    // What the last walk could not win is no reason for another one.
+    // Fragmentation that the last pass could not remove does not trigger another pass.
     let mut stuck_bytes = 0;
     loop {
         sleep(LOOK).await;
@@ -41,7 +41,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         stuck_bytes = unused.min(stuck_bytes);
         if unused - stuck_bytes > tolerated && walk(&gateway).await {
             stuck_bytes = unused_and_tolerated(&gateway).0;
-            tracing::info!("keys were moved together: {stuck_bytes} of {unused} bytes stay unused");
+            tracing::info!(unused_bytes_before = unused, unused_bytes_after = stuck_bytes, "active defragmentation finished");
         }
     }
 }
@@ -52,11 +52,11 @@ fn unused_and_tolerated(gateway: &Gateway) -> (u64, u64) {
     (memory.active.saturating_sub(memory.allocated), share.max(config.active_defrag_ignore_bytes()))
 }
 
-/// False if it was switched off on the way.
+/// Runs one pass. Returns `false` if `activedefrag` was disabled before it finished.
 async fn walk(gateway: &Gateway) -> bool {
     let (_running, mut place) = (Running::begin(gateway), DefragPlace::default());
     while gateway.config.borrow().activedefrag() {
-        // A script that has paused goes on looking at the keys where they are.
+        // A script that has yielded still borrows the engine, so its keys must not move.
         if let Ok(mut engine) = gateway.shard.engine.try_borrow_mut() {
             let moved = gateway.shard.step(&STEP, |work| engine.defragment(&mut place, work));
             let Some(moved) = moved else { return true };
@@ -67,7 +67,8 @@ async fn walk(gateway: &Gateway) -> bool {
     false
 }
 
-/// Keeps the allocator tight until it is dropped, as it also is when the node starts anew on its thread.
+/// Keeps the allocator in compacting mode until dropped, which includes an in-place restart of the
+/// node.
 struct Running<'a>(&'a Gateway);
 
 impl<'a> Running<'a> {

@@ -1,4 +1,4 @@
-//! Answers clients whose writes were not applied, as far as anybody knows.
+//! Replies to the clients of a batch that was not appended or whose outcome is unknown.
 
 use quoris_engine::CommandError;
 use quoris_resp::Writer;
@@ -11,7 +11,7 @@ use crate::replies;
 use crate::session::Session;
 use crate::turn::{Failure, Item, Kind};
 
-/// Answers a batch that was not applied under its tag.
+/// Sends error replies for the pending batch `tag`.
 pub(crate) fn fail(gateway: &Gateway, tag: u64, failure: &Failure) {
     gateway.shard.proposal_failed(tag);
     let Some(batch) = gateway.pending.borrow_mut().take(tag) else {
@@ -48,7 +48,7 @@ pub(crate) fn fail(gateway: &Gateway, tag: u64, failure: &Failure) {
                 silence(session, &mut output, mark);
                 continue;
             }
-            // The first key says where the slot of all keys of a transaction is.
+            // A transaction is redirected by the slot of its first key.
             let keyed = inside.iter().find(|item| key_of(gateway, item).is_some()).unwrap_or(item);
             let error = {
                 let (args, key) = (batch.args(keyed), key_of(gateway, keyed));

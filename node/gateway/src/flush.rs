@@ -1,8 +1,8 @@
-//! The end of a turn: proposes what the turn's connections want to write, and sends what they are
-//! to receive, once for all of them.
+//! The flusher task. At the end of each event loop iteration it proposes the open batch and sends
+//! pending output, once for all connections.
 //!
-//! The task is woken by the first connection that has something for it. It runs after all
-//! connections that were ready at that time, because the runtime polls in the order of waking.
+//! The first connection that has work for the task wakes it. The runtime polls tasks in wake order,
+//! so the flusher runs after all connections that were ready at that time.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -19,7 +19,7 @@ use crate::gather::{Gathering, Situation, Verdict};
 use crate::session::{Ending, Session};
 use crate::turn::LARGE;
 
-/// Who has output, and how to wake the task that sends it.
+/// The sessions with pending output, and the flusher task's waker.
 #[derive(Default)]
 pub(crate) struct Flusher {
     dirty: RefCell<Vec<Rc<Session>>>,
@@ -31,7 +31,7 @@ pub(crate) struct Flusher {
 }
 
 impl Flusher {
-    /// The session has output that can be sent.
+    /// Schedules the session's output to be sent.
     #[inline]
     pub(crate) fn mark(&self, session: &Rc<Session>) {
         if !session.dirty.replace(true) {
@@ -40,12 +40,12 @@ impl Flusher {
         }
     }
 
-    /// Whether nobody waits for output.
+    /// Whether no session has output scheduled.
     pub(crate) fn is_idle(&self) -> bool {
         self.dirty.borrow().is_empty()
     }
 
-    /// There is something to do at the end of the turn.
+    /// Schedules a flush at the end of this event loop iteration.
     #[inline]
     pub(crate) fn wake(&self) {
         if !self.is_woken.replace(true)
@@ -56,7 +56,7 @@ impl Flusher {
     }
 }
 
-/// Ends turns until it is dropped.
+/// Runs the flusher until dropped.
 pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
     let mut look = Box::pin(yield_now());
     let mut looks = false;
@@ -83,18 +83,18 @@ pub(crate) fn run(gateway: Rc<Gateway>) -> impl Future<Output = ()> {
             send(&gateway);
         }
         if looks {
-            // Whoever is to send what is waited for may be waiting for this core.
+            // The clients that the batch is waiting for may need this CPU core to send.
             std::thread::yield_now();
             look.set(yield_now());
             let _ = look.as_mut().poll(cx);
         }
         Poll::<()>::Pending
     });
-    // One turn may have thousands of connections to send to.
+    // Disable cooperative scheduling: one flush may send to thousands of connections.
     tokio::task::unconstrained(turns)
 }
 
-/// Whether the turn's batch is to be proposed now.
+/// Decides whether to propose the open batch now.
 fn verdict(gateway: &Gateway) -> Verdict {
     let (mut turn, pending) = (gateway.turn.borrow_mut(), gateway.pending.borrow());
     let (joined, bytes) = (turn.shares.len(), turn.payload_bytes());
@@ -105,7 +105,7 @@ fn verdict(gateway: &Gateway) -> Verdict {
     if syncs && pending.len() > 0 && bytes < LARGE {
         return Verdict::Keep;
     }
-    // On a node that is alone and does not wait for its disk, a batch costs next to nothing.
+    // Without followers or fsync, a batch is so cheap that delaying it gains nothing.
     if joined == 0 || !(syncs || gateway.shard.has_followers()) {
         return Verdict::Close;
     }
@@ -114,12 +114,12 @@ fn verdict(gateway: &Gateway) -> Verdict {
     gateway.flusher.gathering.verdict(&Situation { joined, bytes, under_way }, Instant::now)
 }
 
-/// Proposes the turn's batch, if there is one.
+/// Proposes the open batch unless it is empty.
 pub(crate) fn end_batch(gateway: &Gateway) {
     end_batch_at(gateway, gateway.shard.now_ms());
 }
 
-/// The same with a time that the shard has shown a moment ago.
+/// Like [`propose_batch`], with a shard time that the caller has just read.
 pub(crate) fn end_batch_at(gateway: &Gateway, now_ms: u64) {
     let mut turn = gateway.turn.borrow_mut();
     if turn.is_empty() {
@@ -137,7 +137,8 @@ pub(crate) fn end_batch_at(gateway: &Gateway, now_ms: u64) {
     gateway.shard.propose_at(tag, payload, now_ms);
 }
 
-/// Sends what can be sent; what the sockets do not take, their connections' tasks will.
+/// Sends the output of all dirty sessions. Connection tasks send whatever their sockets do not
+/// accept now.
 fn send(gateway: &Gateway) {
     let flusher = &gateway.flusher;
     let mut dirty = flusher.dirty.replace(flusher.spare.take());
@@ -147,7 +148,7 @@ fn send(gateway: &Gateway) {
             continue;
         }
         if session.is_blocked() {
-            // Messages are appended whether it reads or not.
+            // Pub/sub messages keep accumulating even if the client does not read.
             cut_off(gateway, &session, session.output_bytes());
             gateway.weigh(&session);
             continue;
@@ -171,18 +172,18 @@ fn send(gateway: &Gateway) {
     *flusher.spare.borrow_mut() = dirty;
 }
 
-/// Drops a client that leaves too much unread: `bytes` wait for it.
+/// Closes the client if `bytes` of unsent output exceed its `client-output-buffer-limit`.
 pub(crate) fn cut_off(gateway: &Gateway, session: &Session, bytes: usize) {
     if exceeds_limit(gateway, session, bytes as u64) {
         let client = session.id;
-        tracing::warn!(client, "close a client that leaves {bytes} bytes unread");
+        tracing::warn!(client, bytes, "closing a client over its output buffer limit");
         let closed = &gateway.stats.closed_for_output;
         closed.set(closed.get() + 1);
         session.kill();
     }
 }
 
-/// Whether a client reads so slowly that its output is over the limit.
+/// Checks the hard and soft output buffer limits, and tracks since when the soft limit is exceeded.
 fn exceeds_limit(gateway: &Gateway, session: &Session, bytes: u64) -> bool {
     let class = if session.link.borrow().is_some() {
         ClientClass::Replica

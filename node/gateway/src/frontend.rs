@@ -1,5 +1,5 @@
-//! What the shard hears of clients, and clients of the shard: entries that come back from the log, and
-//! what they ask of the world outside.
+//! The gateway's implementation of [`Frontend`]: the callbacks through which the shard delivers
+//! committed entries and their effects.
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -44,7 +44,8 @@ impl Frontend for Gateway {
         self.scripts.poll_free(cx)
     }
 
-    /// A script that has paused reads one state, and a master decides for its replica.
+    /// A yielded script must see a stable state, and an upstream master controls its replica's
+    /// data.
     fn lets_change(&self) -> bool {
         !self.scripts.is_running() && self.current_pause() == Pause::Off && !self.upstream.is_on()
     }
@@ -125,20 +126,21 @@ impl Frontend for Gateway {
 }
 
 impl Gateway {
-    /// Bytes that come and go, and that no key can make room for.
+    /// Returns the transient memory that eviction cannot free: cached log entries, client buffers
+    /// and snapshot copy-on-write data.
     pub(crate) fn passing_bytes(&self) -> usize {
         let aside = self.shard.engine.try_borrow().map_or(0, |engine| engine.aside_bytes());
         self.shard.log_memory_bytes() + self.sessions.bytes() + aside
     }
 }
 
-/// Whether reading a key counts as a use.
+/// Whether reads update a key's eviction metadata. The LRM policies count only writes.
 pub(crate) fn reads_count(config: &Config) -> bool {
     use MaxMemoryPolicy::{AllKeysLrm, VolatileLrm};
     !matches!(config.maxmemory_policy(), AllKeysLrm | VolatileLrm)
 }
 
-/// What `maxmemory` and its siblings ask for.
+/// Translates `maxmemory` and the related directives.
 fn memory_limit(config: &Config) -> Option<MemoryLimit> {
     use EvictionOrder::{Expiring, Idle, Random, Rare};
     let bytes = config.maxmemory();
@@ -153,14 +155,15 @@ fn memory_limit(config: &Config) -> Option<MemoryLimit> {
         MaxMemoryPolicy::VolatileRandom => (Random, true),
         MaxMemoryPolicy::VolatileTtl => (Expiring, true),
     };
-    // Redis keeps the best of earlier draws; here more are drawn at a time.
+    // Redis keeps a pool of the best earlier candidates. Sampling more keys compensates for having
+    // none.
     let drawn_for_each = 2 * config.maxmemory_samples();
     let policy = EvictionPolicy { order, only_expiring, drawn_for_each };
     Some(MemoryLimit { bytes, policy: Some(policy) })
 }
 
-/// Lets a connection whose batch is over go on. One that waits now has the replies to what it sent
-/// before.
+/// Resumes a connection whose batch has finished. If the client has blocked meanwhile, only sends
+/// the replies to its earlier commands.
 pub(crate) fn settle(gateway: &Gateway, share: &Share) {
     let session = &share.session;
     let is_held = match session.hold() {
@@ -177,7 +180,7 @@ pub(crate) fn settle(gateway: &Gateway, share: &Share) {
     gateway.flusher.mark(session);
 }
 
-/// Does what an entry asks of the world outside.
+/// Carries out the effects of an applied entry.
 fn perform(
     gateway: &Gateway,
     mut effects: Effects,
@@ -202,7 +205,7 @@ fn perform(
             }
             Effect::Notify { class, event, db, key } => gateway.notify(class, event, db, &key),
             Effect::Publish { channel, message, sharded } => {
-                // Every replica ran the script; the one that proposed it speaks for all.
+                // Every replica ran the script, but only the proposer publishes.
                 if tag.is_some() {
                     use crate::pubsub::Kind::{Channel, Shard};
                     let kind = if sharded { Shard } else { Channel };

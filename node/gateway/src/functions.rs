@@ -1,4 +1,4 @@
-//! Commands that change functions, where the cluster has to agree to them: see
+//! `FUNCTION` subcommands whose changes must be agreed on cluster-wide. See
 //! [`quoris_shard::functions`].
 
 use std::rc::Rc;
@@ -13,17 +13,17 @@ use crate::gateway::Gateway;
 use crate::registry::{Entry, Handler, NodeCx, Outcome};
 use crate::turn::spans_of;
 
-/// How often it is looked whether a script still runs.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What runs a command of the engine that changes functions, where there are several shards.
+/// Returns the node handler that replaces an engine command that changes functions when there are
+/// several shards.
 pub(crate) fn handler(container: Option<&str>, name: &str) -> Option<Handler> {
     let changes = matches!(name, "delete" | "flush" | "load" | "restore");
     (container == Some("function") && changes).then_some(change as Handler)
 }
 
 impl Gateway {
-    /// Whether the cluster has to agree to this command.
+    /// Whether this command must go through the topology group instead of only this shard's log.
     pub(crate) fn concerns_all_shards(&self, entry: &Entry) -> bool {
         entry.handler.is_some()
             && entry.command.writes()
@@ -46,7 +46,8 @@ fn change(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
     })))
 }
 
-/// Waits until no script runs: it has what runs libraries, and what it reads must not change.
+/// Waits until no script is running. A running script holds the interpreter and must see a stable
+/// state.
 async fn no_script_runs(gateway: &Gateway, deadline: Instant) -> Result {
     while gateway.is_running_script() {
         if let Some(error) = gateway.busy_since(deadline) {

@@ -1,4 +1,5 @@
-//! What all that clients touch has in common. It lives on one thread, so everything is a `Cell`.
+//! Per-node state shared by all client connections. It is confined to the node thread, so it uses
+//! `Cell` and `RefCell` instead of locks.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -38,40 +39,34 @@ use crate::upstream::Upstream;
 use crate::users::{BadUsers, Users};
 use crate::waits::Waits;
 
-/// Bytes read at once. One buffer serves all connections.
+/// Size of the read buffer that all connections share.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
-/// Buffers above this size are given back to the allocator.
+/// Larger buffers are freed instead of pooled.
 const KEPT_BYTES: usize = 64 * 1024;
-/// Buffers that are kept.
 const KEPT_COUNT: usize = 256;
 
-/// What clients touch of a running node.
+/// Per-node state shared by all client connections. Confined to the node thread.
 pub struct Gateway {
-    /// What it was told at the start, and since.
+    /// Current configuration, including `CONFIG SET` changes.
     pub config: RefCell<Config>,
-    /// Who it is.
+    /// Node, shard and cluster IDs.
     pub identity: Identity,
-    /// All commands.
+    /// The command table.
     pub registry: Registry,
-    /// The replica of its shard that this node holds, with the data.
+    /// This node's replica of its shard, which holds the data.
     pub shard: Rc<Shard>,
-    /// The clients.
     pub sessions: Sessions,
-    /// Who they may be.
+    /// ACL users and roles.
     pub(crate) users: Users,
-    /// What is counted.
     pub stats: Stats,
-    /// What an operator watches.
+    /// Slow log, latency monitor, `MONITOR`, traces and similar instrumentation.
     pub observe: Observe,
-    /// What an operator looks back on.
     pub journal: Rc<dyn Journal>,
-    /// The ports that clients connect to.
+    /// The client ports that are actually bound.
     pub ports: Cell<Ports>,
-    /// Time of day.
     pub clock: Rc<dyn Clock>,
-    /// Randomness.
     pub entropy: Rc<dyn Entropy>,
-    /// For whose sake touched keys are among them: a bit for each [`Audience`].
+    /// The features that need touched-key effects: a bit set of [`KeyEventConsumer`].
     audience: Cell<u8>,
     pub(crate) waits: Waits,
     pub(crate) watches: Watches,
@@ -92,58 +87,55 @@ pub struct Gateway {
     pub(crate) chunk: RefCell<Chunk>,
     pub(crate) read_buffer: RefCell<Box<[u8]>>,
     pub(crate) limits: Cell<Limits>,
-    /// Whether reading a key counts as a use, by `maxmemory-policy`.
+    /// Whether reads update eviction metadata, which depends on `maxmemory-policy`.
     pub(crate) reads_count: Cell<bool>,
     pub(crate) turn: RefCell<Batch>,
     pub(crate) pending: RefCell<Pending>,
-    /// Seeds the random choices of the next read. Neighbouring seeds have nothing in common.
+    /// Random seed of the most recent read. Consecutive seeds produce unrelated sequences.
     read_seed: Cell<u64>,
-    /// The slots that are this shard's according to the topology.
+    /// The slots that the topology assigns to this shard.
     routed: RefCell<SlotSet>,
-    /// Those among them for which no command has to look any further.
+    /// The assigned slots that the shard's log also serves. Commands for them skip further routing
+    /// checks.
     pub(crate) owned: RefCell<SlotSet>,
     pub(crate) is_single_shard: Cell<bool>,
-    /// It leads its shard, and its followers have said so.
+    /// This node is the leader and a quorum has acknowledged its term.
     pub(crate) is_confirmed: Cell<bool>,
     routes: RefCell<Rc<dyn Routes>>,
     buffers: RefCell<Vec<Vec<u8>>>,
     stop: Stop,
 }
 
-/// Who wants to know of keys that were touched.
+/// A feature that needs to know which keys an entry touched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
-    /// Clients that watch keys.
+    /// `WATCH`.
     Watch = 1,
-    /// Clients that cache what they read.
+    /// Client-side caching.
     Tracking = 2,
-    /// Clients that wait for keys.
+    /// Clients blocked on keys.
     Blocked = 4,
 }
 
-/// What [`Gateway::new`] is made of.
+/// Arguments of [`Gateway::new`].
 pub struct Parts {
-    /// What the node was told.
     pub config: Config,
-    /// Who it is.
     pub identity: Identity,
-    /// The replica of its shard.
     pub shard: Rc<Shard>,
-    /// Where clients connect to.
     pub doors: Doors,
-    /// The ports among that.
+    /// The ports that `listeners` are bound to.
     pub ports: Ports,
-    /// What those need who come by TLS.
+    /// TLS configuration for client connections.
     pub tls: Tls,
     /// Stops the node.
     pub stop: Stop,
 }
 
 impl Gateway {
-    /// What clients touch of a node that holds a replica of its shard.
+    /// Creates the gateway and registers it as the shard's frontend.
     ///
     /// # Errors
-    /// If the configuration has users that there cannot be.
+    /// Fails if the configuration has invalid ACL users or `rename-command` directives.
     pub fn new<T: Transport>(parts: Parts, world: &World<T>) -> Result<Rc<Self>, BadUsers> {
         let Parts { config, identity, shard, doors, ports, tls, stop } = parts;
         let mut registry = Registry::new(commands::FAMILIES);
@@ -208,12 +200,12 @@ impl Gateway {
         Ok(gateway)
     }
 
-    /// The circumstances of a client's read.
+    /// Returns the context for a client's read, with a fresh random seed.
     #[inline]
     pub(crate) fn read_at(&self, session: &Session, entry: &Entry, db: u16, now_ms: u64) -> ReadAt {
         let seed = self.read_seed.get().wrapping_add(1);
         self.read_seed.set(seed);
-        // Whoever touches a key means to.
+        // `TOUCH` overrides `CLIENT NO-TOUCH`.
         let is_silent = session.no_touch.get() && entry.command.spec.name != "touch";
         let touches = !is_silent && self.reads_count.get();
         ReadAt { db, now_ms, expiry_ms: self.expiry_ms(now_ms), seed, touches }
@@ -232,7 +224,7 @@ impl Gateway {
         self.upstream.is_on()
     }
 
-    /// Somebody begins or ceases to be interested in keys that were touched.
+    /// Sets whether `consumer` needs touched-key effects from the engine.
     pub(crate) fn hear_of_touched(&self, who: Audience, is_on: bool) {
         let others = self.audience.get() & !(who as u8);
         let audience = if is_on { others | who as u8 } else { others };
@@ -242,17 +234,16 @@ impl Gateway {
         self.shard.interests.set(Interests { touched: audience != 0, script_reads, ..interests });
     }
 
-    /// The cluster that it belongs to.
     pub fn cluster(&self) -> Rc<Cluster> {
         Rc::clone(self.shard.cluster())
     }
 
-    /// What the topology says.
+    /// Returns the current slot routing.
     pub fn routes(&self) -> Rc<dyn Routes> {
         Rc::clone(&self.routes.borrow())
     }
 
-    /// Replaces what the topology says, and lets requests go on that waited for a change.
+    /// Installs new routing after a topology change and retries parked requests.
     pub fn set_routes(&self, routes: Rc<dyn Routes>) {
         *self.routed.borrow_mut() = SlotSet::owned(&*routes);
         self.is_single_shard.set(routes.is_single_shard());
@@ -262,8 +253,8 @@ impl Gateway {
         self.follow_users();
     }
 
-    /// Notes for which slots commands run at once, because the topology and the shard's log agree that
-    /// they are served here, and lets requests look again.
+    /// Recomputes the slots that both the topology and the shard's log assign to this shard. Then
+    /// retries parked requests and redirects blocked clients.
     pub(crate) fn judge_slots(&self) {
         let owned = self.routed.borrow().only(|slot| self.shard.serves(slot));
         *self.owned.borrow_mut() = owned;
@@ -271,14 +262,14 @@ impl Gateway {
         self.redirect_waiters();
     }
 
-    /// Appends a reply or a push message to a client's output and sees that it is sent.
+    /// Appends a reply or push message to a client's output and schedules it to be sent.
     pub fn reply(&self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
         session.append(write);
         self.flusher.mark(session);
     }
 
-    /// Publishes a message to the clients of all nodes, or of all of this shard. Returns how often
-    /// it was sent to clients of this node.
+    /// Publishes a message cluster-wide, or within this shard for a shard channel. Returns the
+    /// number of deliveries to this node's clients.
     pub(crate) fn publish(
         &self,
         kind: Kind,
@@ -296,18 +287,18 @@ impl Gateway {
         self.stop.ask(exit);
     }
 
-    /// Completes when the node is to stop.
+    /// Returns a receiver that holds the exit reason once a stop has been requested.
     pub fn stopped(&self) -> watch::Receiver<Option<Exit>> {
         self.stop.asked()
     }
 
-    /// An empty vector with some capacity.
+    /// Takes an empty buffer from the pool, or returns a new one.
     #[inline]
     pub(crate) fn take_buffer(&self) -> Vec<u8> {
         self.buffers.borrow_mut().pop().unwrap_or_default()
     }
 
-    /// Keeps a vector that is not needed any more.
+    /// Returns a buffer to the pool, unless it is too large or the pool is full.
     #[inline]
     pub(crate) fn give_buffer(&self, mut buffer: Vec<u8>) {
         if buffer.capacity() == 0 || buffer.capacity() > KEPT_BYTES {
@@ -320,14 +311,14 @@ impl Gateway {
         }
     }
 
-    /// The output vector of a session, to append to.
+    /// Takes the session's output buffer for appending. Return it with [`Gateway::restore_output`].
     #[inline]
     pub(crate) fn output_of(&self, session: &Session) -> Vec<u8> {
         let output = session.take_output();
         if output.capacity() == 0 { self.take_buffer() } else { output }
     }
 
-    /// Gives it back.
+    /// Returns an output buffer to its session, or to the pool if it is empty.
     #[inline]
     pub(crate) fn output_to(&self, session: &Session, output: Vec<u8>) {
         if output.is_empty() {
@@ -337,36 +328,36 @@ impl Gateway {
         }
     }
 
-    /// Drops a client that sends more than it may without a whole request.
     pub(crate) fn close_greedy(&self, session: &Session) {
-        tracing::warn!(client = session.id, "close a client over its query buffer limit");
+        tracing::warn!(client = session.id, "closing a client over its query buffer limit");
         self.stats.closed_for_input.set(self.stats.closed_for_input.get() + 1);
         session.kill();
     }
 
-    /// Whether the log takes one batch at a time, so that batches grow with the sync.
+    /// Whether `appendfsync` is `always`. The next batch then accumulates while the previous one is
+    /// synced.
     pub(crate) fn is_one_at_a_time(&self) -> bool {
         self.config.borrow().appendfsync() == AppendFsync::Always
     }
 
-    /// Whether this node leads its shard and what is written now is sure to reach the log: a new leader
-    /// has to hear from its followers first, and one that hands over takes nothing more.
+    /// Whether a write proposed now will be appended: this node is the leader, a quorum has
+    /// acknowledged its term, and no leadership transfer is in progress.
     #[inline]
     pub(crate) fn takes_writes(&self, group: &GroupHandle) -> bool {
         group.is_leader() && self.is_confirmed.get() && !group.is_handing_over()
     }
 
-    /// Whether no write is under way.
+    /// Whether no batch is open or in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.turn.borrow().is_empty() && self.pending.borrow().len() == 0
     }
 
-    /// The same, and every reply has been handed to its socket.
+    /// Whether the gateway is idle and no output is waiting for the flusher.
     pub(crate) fn is_quiet(&self) -> bool {
         self.is_idle() && self.flusher.is_idle()
     }
 
-    /// An error reply was written: counts it.
+    /// Counts an error reply for `INFO errorstats`.
     pub(crate) fn count_error(&self, error: &quoris_engine::CommandError) {
         self.stats.error(error.code());
     }

@@ -1,96 +1,95 @@
-//! When the turn's batch is closed: how long it waits for those who are about to join it.
+//! Adaptive group commit: decides how long the open batch waits for more clients.
 //!
-//! A batch costs much that does not depend on how many requests are in it: an append on every
-//! node, a message to every follower and its answer, and the waking of three processes. Clients
-//! that write again as soon as they are answered fall into step with the batches. Left to
-//! themselves they fall into two halves: while the batch of one is under way the requests of the
-//! other arrive, are proposed as soon as that is possible, and so on for ever, at twice the price
-//! of one batch with all of them. So, as databases do that delay their group commit, a batch
+//! A batch has a high fixed cost: an append on every node, a round trip to every follower, and
+//! wakeups in three processes. Closed-loop clients, which write again as soon as they get a reply,
+//! synchronize with the batches. Without a delay they split into two groups: the requests of one
+//! group arrive while the batch of the other is in flight and are proposed as soon as possible.
+//! This repeats indefinitely and costs twice as much as a single batch with all clients. Therefore,
+//! as with the commit delay of other databases, a batch
 //!
-//! - is not proposed while another is under way, and
-//! - then waits for as many sessions as have been answered meanwhile, as long as they keep coming.
+//! - is not proposed while another one is in flight, and
+//! - then lingers for as many sessions as have just received replies, as long as they keep
+//!   arriving.
 //!
-//! Whoever is alone, or one of a few, waits for nothing, and where those who were answered do not
-//! come back at once the node soon stops expecting them.
+//! A small number of clients never waits. If clients do not return promptly after their replies,
+//! lingering backs off exponentially.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Fewer sessions than this are not waited for: their batches are small in any case.
+/// With fewer sessions than this, batches are small anyway and do not linger.
 const CROWD: usize = 8;
 
-/// How long the batch waits after somebody has joined it. In a closed loop the next one is a few
-/// microseconds away; but whoever is to send it may be waiting for a core.
+/// How long the batch lingers after the latest session joined. In a closed loop the next request is
+/// microseconds away, but its sender may be waiting for a CPU core.
 const PATIENCE: Duration = Duration::from_micros(100);
 
-/// How long it waits in all.
 const PATIENCE_IN_ALL: Duration = Duration::from_micros(400);
 
-/// How often the sockets are looked at in vain. A bound that does not need the clock, which in the
-/// simulation stands still while anything happens.
+/// Limit on consecutive socket polls without a new session. This bound does not need the clock,
+/// which stands still in the simulation while any task is runnable.
 const LOOKS: u32 = 1000;
 
-/// A batch of this many bytes is worth its price.
+/// A batch of this size amortizes its fixed cost and is proposed without lingering.
 const WORTH: usize = 64 << 10;
 
-/// After waiting in vain, up to so many batches are not waited for.
+/// Limit on the number of batches that skip lingering after it has failed.
 const DOUBTS: u32 = 64;
 
-/// What to do with the turn's batch.
+/// What to do with the open batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Propose it.
     Close,
-    /// Keep it until the batch under way has been applied.
+    /// Keep it open until the batch in flight has been applied.
     Keep,
-    /// Keep it until the sockets have been looked at once more.
+    /// Keep it open and poll the sockets once more.
     Look,
 }
 
-/// What there is to decide about.
+/// The inputs of a [`Decision`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Situation {
-    /// Sessions that have joined the turn's batch.
+    /// Number of sessions in the open batch.
     pub(crate) joined: usize,
-    /// Bytes of writes in it.
+    /// Payload size of the open batch.
     pub(crate) bytes: usize,
-    /// Sessions in batches under way; `None` if there is no such batch.
+    /// Number of sessions in batches in flight; `None` if no batch is in flight.
     pub(crate) under_way: Option<usize>,
 }
 
-/// Who is expected, and for how long.
 #[derive(Default)]
 pub(crate) struct Gathering {
-    /// Sessions that the turn's batch should have in the end.
+    /// Number of sessions that the open batch is expected to reach.
     expected: Cell<usize>,
-    /// How many had joined at the last look.
+    /// Number of sessions that had joined at the previous poll.
     seen: Cell<usize>,
-    /// When the waiting began, and when the last one joined.
+    /// When lingering started, and when the latest session joined.
     since: Cell<Option<(Instant, Instant)>>,
     looks: Cell<u32>,
-    /// Batches that are still not waited for.
+    /// Number of upcoming batches that skip lingering.
     doubts: Cell<u32>,
-    /// How many it will be the next time that waiting is in vain.
+    /// The backoff to use the next time that lingering fails.
     next_doubts: Cell<u32>,
 }
 
 impl Gathering {
-    /// A batch with so many sessions has been applied: they may write again. So many others have
-    /// joined the turn's batch already.
+    /// Records that a batch was applied, so its `sessions` may write again. `joined` sessions are
+    /// already in the open batch.
     pub(crate) fn answered(&self, sessions: usize, joined: usize) {
         self.expected.set(self.expected.get().max(joined) + sessions);
     }
 
-    /// The turn's batch has been proposed with so many sessions.
+    /// Records that the open batch was proposed with `joined` sessions.
     pub(crate) fn closed(&self, joined: usize) {
         let missing = self.expected.take().saturating_sub(joined);
         let doubts = self.doubts.get();
         if doubts > 0 {
             self.doubts.set(doubts - 1);
         } else if self.since.get().is_some() {
-            // A few may have left; but if most stay away, theirs is no closed loop.
+            // A few clients may have left, but if most did not return, the load is not a closed
+            // loop.
             let next = if missing > joined { self.next_doubts.get().max(1) } else { 0 };
             self.doubts.set(next);
             self.next_doubts.set((next * 2).min(DOUBTS));
@@ -100,7 +99,7 @@ impl Gathering {
         self.looks.set(0);
     }
 
-    /// Whether the turn's batch is to be proposed now.
+    /// Decides whether to propose the open batch now.
     pub(crate) fn verdict(&self, situation: &Situation, now: impl Fn() -> Instant) -> Verdict {
         let Situation { joined, bytes, under_way } = *situation;
         if joined == 0 || bytes >= WORTH || self.doubts.get() > 0 {
@@ -130,7 +129,7 @@ impl Gathering {
 mod tests {
     use super::*;
 
-    /// A clock that a test moves.
+    /// A [`GroupCommit`] with a manual clock.
     struct World {
         gathering: Gathering,
         now: Cell<Instant>,
@@ -155,7 +154,7 @@ mod tests {
             self.gathering.verdict(&situation, || self.now.get())
         }
 
-        /// All of `sessions` are answered, `back` come back, and waiting for the others is over.
+        /// Replies to `sessions` clients, of which `back` return before lingering times out.
         fn round(&self, sessions: usize, back: usize) {
             self.gathering.answered(sessions, 0);
             self.with(back);
@@ -229,7 +228,7 @@ mod tests {
                 world.gathering.closed(10);
             }
         }
-        // One good round restores all trust.
+        // One successful round resets the backoff.
         world.round(50, 45);
         world.gathering.answered(45, 0);
         assert_eq!(world.with(1), Verdict::Look);

@@ -1,33 +1,35 @@
-//! What clients touch of a node: listeners, connections and sessions, and the way of every request to
-//! where it runs and of its reply back.
+//! The client-facing side of a node: listeners, connections, sessions, and the dispatch of requests
+//! and replies.
 //!
-//! One thread owns a node, so that a command never crosses a thread, and nothing here takes a lock.
+//! A node runs on a single thread, so commands never cross threads and this crate takes no locks.
 //!
-//! # The way of a command
+//! # Command path
 //!
-//! 1. The task of a connection ([`connection`]) reads what has arrived into a buffer that all
-//!    connections use, and hands it to [`dispatch`].
-//! 2. Commands are parsed sixteen at a time, checked in Redis's order and routed. A read runs at
-//!    once while this node holds its lease. A write joins the batch of the turn ([`turn`]), and its
-//!    connection runs nothing else until the batch has been applied; reads behind it ride along.
-//! 3. When all connections that were ready have had their turn, the flusher ([`flush`]) proposes
-//!    the batch to the [shard](quoris_shard) as one entry of its log, and sends every connection its
-//!    replies, with one system call each.
-//! 4. The entry comes back committed ([`applying`]): its commands run, the replies go to the
-//!    sessions, and the next end of a turn sends them.
+//! 1. The connection task (`connection`) reads into a buffer shared by all connections and passes
+//!    the input to `dispatch`.
+//! 2. Commands are parsed sixteen at a time, checked in the same order as in Redis, and routed. A
+//!    read runs immediately while this node holds the leader lease. A write joins the open batch
+//!    (`batch`). Its connection runs nothing else until the batch is applied, and reads pipelined
+//!    after the write join the batch too.
+//! 3. After all ready connections have been polled, the flusher (`flush`) proposes the batch to the
+//!    [shard](quoris_shard) as one log entry and sends each connection its replies with one system
+//!    call.
+//! 4. When the entry is committed, `apply` runs its commands and appends the replies to the
+//!    sessions. The next flush sends them.
 //!
-//! # What a lost leadership means to a client
+//! # Loss of leadership
 //!
-//! A batch that provably never reached the log is answered with `-MOVED` or `-TRYAGAIN`. One whose
-//! fate is unknown is answered with an error that says so. Nothing is ever repeated on a client's
-//! behalf, and nothing is acknowledged that has not been committed and applied.
+//! A batch that provably never reached the log is answered with `-MOVED` or `-TRYAGAIN`. Any other
+//! failed batch gets an "outcome unknown" error. The gateway never retries on a client's behalf and
+//! never acknowledges a write before it is committed and applied.
 //!
-//! # Where to look
+//! # Layout
 //!
-//! Commands that the node runs itself are declared in [`commands`], one file per group of siblings.
-//! What waits does so in [`waits`] (for a leader, a lease, the end of a pause) or [`blocking`] (for a
-//! key). [`Gateway`] is what all of it has in common, and [`running`] how the node starts and ends it.
-//! How the shard replicates is none of its business: it proposes, and is called back.
+//! [`commands`] declares the commands that the node handles itself, one file per command group.
+//! `parking` holds requests that wait for a leader, a lease or the end of a pause, and `blocking`
+//! holds clients blocked on keys. [`Gateway`] is the shared state, and `lifecycle` starts and stops
+//! it. The gateway does not know how the shard replicates: it proposes entries and receives
+//! callbacks.
 
 mod applying;
 mod archive;

@@ -1,4 +1,4 @@
-//! What a node tells to whoever watches it from outside, and to whom.
+//! Metrics, membership and health for the admin port, and the checks that guard access to them.
 
 use std::net::IpAddr;
 
@@ -12,10 +12,10 @@ pub use crate::commands::info::metrics::{Kind, Metric, Sample, Value, all};
 use crate::gateway::Gateway;
 use crate::users::User;
 
-/// The command that tells a client what this tells others.
+/// Permission to run this command also grants access to the metrics.
 const INFO: &[u8] = b"info";
 
-/// A node of the cluster as its others are to reach it as clients.
+/// A cluster member and its client address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// 40 hex digits.
@@ -24,12 +24,12 @@ pub struct Member {
     pub cluster: String,
     /// The ID of its shard.
     pub shard: String,
-    /// `host:port`; none if it serves clients by TLS only.
+    /// `host:port`; `None` if the node only accepts TLS clients.
     pub address: Option<String>,
 }
 
 impl Gateway {
-    /// The nodes of the cluster, as this one knows them.
+    /// Returns the cluster's nodes according to the local copy of the topology.
     pub fn members(&self) -> Vec<Member> {
         let topology = self.cluster().topology();
         let member = |node: &Node| Member {
@@ -46,8 +46,8 @@ impl Gateway {
         commands::info::metrics::samples(self)
     }
 
-    /// Whether somebody may see them: who could say `INFO`, with this name and password if any were
-    /// given.
+    /// Whether a client at `peer` could run `INFO` with these credentials, or as the default user
+    /// without any.
     pub fn may_watch(&self, peer: IpAddr, credentials: Option<(&str, &str)>) -> bool {
         let user = match credentials {
             Some((name, password)) => {
@@ -72,7 +72,7 @@ impl Gateway {
     fn may_say_info(&self, user: &User) -> bool {
         let words = [Span { start: 0, len: INFO.len() as u32 }];
         let request = Args::new(INFO, &words);
-        let entry = self.registry.find(&request).expect("there is INFO");
+        let entry = self.registry.find(&request).expect("INFO is registered");
         user.rights.check((entry.number, entry.command), &request).is_ok()
     }
 

@@ -1,9 +1,8 @@
-//! Keyspace notifications: what happens to keys, as messages to whoever subscribes to it on this
-//! node.
+//! Keyspace notifications, published to this node's subscribers.
 //!
-//! The engine returns events as effects of entries, so that followers tell their subscribers the
-//! same as the leader does its own. Misses are the exception: they come from reads, and only the
-//! node that answers one knows of it.
+//! The engine returns events as effects of log entries, so followers publish the same events as the
+//! leader. Key misses are the exception: they come from reads, and only the node that serves the
+//! read publishes them.
 
 use std::cell::{Cell, RefCell};
 use std::io::Write as _;
@@ -16,10 +15,11 @@ use crate::gateway::Gateway;
 use crate::observe::Ran;
 use crate::pubsub::Kind;
 
-/// Commands that look at a key without asking for its value, which is no miss in Redis either.
+/// Commands that inspect a key without reading its value. As in Redis, they cause no `keymiss`
+/// event.
 const UNASKED: [&str; 2] = ["object", "memory"];
 
-/// Which events are told, and room to write their channels in.
+/// The enabled event classes, and a scratch buffer for channel names.
 #[derive(Default)]
 pub(crate) struct Notifications {
     events: Cell<KeyspaceEvents>,
@@ -29,7 +29,7 @@ pub(crate) struct Notifications {
 }
 
 impl Notifications {
-    /// Whether anybody wants to know of keys that were not there.
+    /// Whether `keymiss` events are enabled.
     #[inline]
     pub(crate) fn has_misses(&self) -> bool {
         self.events.get().contains_any(KeyspaceEvents::KEY_MISS)
@@ -52,7 +52,7 @@ const fn directive_class(class: EventClass) -> KeyspaceEvents {
 }
 
 impl Gateway {
-    /// Obeys `notify-keyspace-events`.
+    /// Applies `notify-keyspace-events`.
     pub(crate) fn configure_notifications(&self) {
         let wanted = self.config.borrow().notify_keyspace_events();
         if wanted.contains_any(KeyspaceEvents::UNPUBLISHED)
@@ -67,7 +67,7 @@ impl Gateway {
         self.shard.interests.set(Interests { notifications: events.is_on(), ..interests });
     }
 
-    /// Tells of something that happened to a key, if that is wanted.
+    /// Publishes a keyspace event if its class is enabled.
     pub(crate) fn notify(&self, class: EventClass, event: &str, db: u16, key: &[u8]) {
         self.tell_of_key(directive_class(class), event, db, key);
     }
@@ -86,21 +86,21 @@ impl Gateway {
         for (form, name, about, payload) in forms {
             if events.contains_any(form) {
                 channel.clear();
-                write!(channel, "__{name}@{db}__:").expect("a vector takes everything");
+                write!(channel, "__{name}@{db}__:").expect("writing to a Vec cannot fail");
                 channel.extend_from_slice(about);
                 self.pubsub.deliver(self, Kind::Channel, (channel, payload), None);
             }
         }
     }
 
-    /// Tells of keys that a command has read and that were not there.
+    /// Publishes `keymiss` for each missing key that a read command accessed.
     #[cold]
     pub(crate) fn notify_misses(&self, ran: &Ran<'_>) {
         let name = ran.entry.container.unwrap_or(ran.entry.command.spec.name);
         if !matches!(ran.entry.command.run, Run::Read(_)) || UNASKED.contains(&name) {
             return;
         }
-        // While an entry is applied, there is no saying what is there by now.
+        // The engine is borrowed while an entry is applied, so the keys cannot be checked.
         let Ok(engine) = self.shard.engine.try_borrow() else { return };
         let now_ms = self.expiry_ms(self.shard.now_ms()).max(engine.last_stamp().now_ms);
         let keyspace = engine.keyspace();

@@ -1,8 +1,7 @@
-//! What a node asks of the process that it runs in: how much memory and time it has used, and the
-//! few things that are done to a process as a whole.
+//! The node's interface to its operating system process: resource usage and process-wide
+//! operations.
 //!
-//! A node that nobody told of a process (in a test, in the simulation) has [`NoProcess`], which
-//! knows nothing and does nothing.
+//! Tests and the simulation use [`NoProcess`], which reports nothing and does nothing.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,55 +10,52 @@ use quoris_config::LogLevel;
 
 use crate::observe::traces::Trace;
 
-/// Memory in bytes.
+/// Memory usage in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
-    /// What the program has allocated and not freed.
+    /// Allocated and not yet freed.
     pub allocated: u64,
-    /// The pages that those bytes are on.
+    /// In pages that contain allocations.
     pub active: u64,
-    /// What the allocator keeps in memory.
+    /// In resident pages of the allocator.
     pub resident: u64,
-    /// What the operating system keeps in memory for the process.
+    /// Resident set size of the process.
     pub rss: u64,
-    /// What the machine has.
+    /// Total memory of the machine.
     pub total: u64,
 }
 
-/// The file system that a directory is on, in bytes.
+/// Capacity and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskUse {
-    /// What it holds when it is full.
     pub total: u64,
-    /// What can still be written.
     pub free: u64,
 }
 
-/// Processor time.
+/// CPU time consumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CpuUse {
-    /// Of all threads, in the program.
+    /// User time of all threads.
     pub user: Duration,
-    /// Of all threads, in the kernel.
+    /// System time of all threads.
     pub system: Duration,
-    /// Of the node's thread, in the program.
+    /// User time of the node thread.
     pub thread_user: Duration,
-    /// Of the node's thread, in the kernel.
+    /// System time of the node thread.
     pub thread_system: Duration,
 }
 
 /// [`Process::unauthenticated_reserve`] if there are enough file descriptors.
 pub const UNAUTHENTICATED_RESERVE: usize = 128;
 
-/// The process that a node runs in. If it runs others too, memory and time are this node's part of them,
-/// as far as they can be told apart.
+/// The process that hosts a node. If it hosts several, memory and CPU time are this node's share,
+/// as far as they can be attributed.
 pub trait Process {
-    /// How much memory it uses.
     fn memory(&self) -> MemoryUse {
         MemoryUse::default()
     }
 
-    /// Bytes that the program has allocated and not freed. Takes less time than [`Process::memory`].
+    /// Returns the allocated bytes. Cheaper than [`Process::memory`].
     fn allocated(&self) -> u64 {
         self.memory().allocated
     }
@@ -70,27 +66,26 @@ pub trait Process {
         u64::MAX
     }
 
-    /// How much processor time it has used.
     fn cpu(&self) -> CpuUse {
         CpuUse::default()
     }
 
-    /// How full the disk under a directory is, if that is known.
+    /// Returns the usage of the file system that holds the directory, if known.
     fn disk(&self, _directory: &Path) -> Option<DiskUse> {
         None
     }
 
-    /// Its number; 0 if there is none.
+    /// Returns the process ID, or 0 if there is none.
     fn id(&self) -> u32 {
         0
     }
 
-    /// The operating system, its release and the machine.
+    /// Returns the operating system's name, release and architecture.
     fn system(&self) -> String {
         String::new()
     }
 
-    /// The path of the program.
+    /// Returns the path of the executable.
     fn executable(&self) -> String {
         String::new()
     }
@@ -100,22 +95,23 @@ pub trait Process {
         "unknown"
     }
 
-    /// All that the allocator tells of itself, if it does.
+    /// Returns the allocator's own statistics, if it provides any.
     fn allocator_report(&self) -> Option<String> {
         None
     }
 
-    /// While it is on, what the node's thread allocates fills the gaps in the first pages, which is slower.
+    /// While enabled, allocations on the node thread fill gaps in the oldest pages, which is
+    /// slower.
     fn allocate_tightly(&self, _is_on: bool) {}
 
-    /// Gives memory that is allocated by nobody back to the operating system.
+    /// Returns unused memory to the operating system.
     fn purge(&self) {}
 
-    /// Stops the node's thread, as `DEBUG SLEEP` wants it.
+    /// Blocks the node thread, for `DEBUG SLEEP`.
     fn sleep(&self, _time: Duration) {}
 
-    /// How many clients a node can have here, of so many that are wanted. Asks the operating system for the
-    /// room if there is too little.
+    /// Returns how many of the `wanted` clients the file descriptor limit allows, after raising it
+    /// if necessary.
     fn clients_possible(&self, wanted: usize) -> usize {
         wanted
     }
@@ -125,19 +121,18 @@ pub trait Process {
         UNAUTHENTICATED_RESERVE
     }
 
-    /// Puts a `loglevel` into effect.
     fn set_log_level(&self, _level: LogLevel) {}
 
-    /// Whether it has somebody who wants traces.
+    /// Whether a trace exporter is configured.
     fn takes_traces(&self) -> bool {
         false
     }
 
-    /// Passes one on, without waiting for anything.
+    /// Queues a trace for export without blocking.
     fn take_trace(&self, _trace: Trace) {}
 }
 
-/// No process in particular.
+/// A [`Process`] with only the default, no-op behavior.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoProcess;
 

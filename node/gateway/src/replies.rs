@@ -1,8 +1,7 @@
-//! Every error text that the node itself answers with.
+//! The error replies that the node itself sends.
 //!
-//! The texts of data commands stand in the engine's `error.rs`. Where Redis has the situation, the
-//! text is Redis's to the letter; the others are ours, and say in their comment what a client may
-//! conclude.
+//! Errors of data commands are in the engine's `error.rs`. Where Redis has the same error, the text
+//! is identical. The comments on the others state what a client may conclude.
 
 use quoris_engine::CommandError;
 
@@ -19,33 +18,34 @@ errors! {
     WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled.";
     /// `AUTH password` where no password is set.
     NO_PASSWORD_SET = "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?";
-    /// `HELLO` with a version that is no number.
+    /// `HELLO` with a non-numeric version.
     PROTOCOL_NOT_INTEGER = "ERR Protocol version is not an integer or out of range";
     /// `HELLO` with a version that does not exist.
     UNSUPPORTED_PROTOCOL = "NOPROTO unsupported protocol version";
     /// `HELLO` on a connection that has yet to authenticate, without `AUTH`.
     HELLO_NO_AUTH = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time";
-    /// A client name with a blank or a control character in it.
+    /// A client name that contains a space or control character.
     BAD_CLIENT_NAME = "ERR Client names cannot contain spaces, newlines or special characters.";
     /// Keys of different slots in one command, in a cluster of several shards.
     CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot";
-    /// Nobody owns the slot, or no leader appeared in time. Nothing was executed: retry.
+    /// The slot has no owner, or no leader was elected in time. Nothing was executed; safe to
+    /// retry.
     CLUSTER_DOWN = "CLUSTERDOWN The cluster is down";
-    /// This node's state is not that of its shard: see [`crate::verify`].
-    WRONG_STATE = "CLUSTERDOWN This node differs from its shard and is being rebuilt";
+    /// Replica verification found that this node's state differs from its shard's.
+    WRONG_STATE = "CLUSTERDOWN This node has diverged from its shard and is being rebuilt";
     /// Leadership was lost before the write reached any log, and the new leader is not known yet.
     /// Nothing was executed: retry.
-    TRY_AGAIN = "TRYAGAIN The write was not accepted because leadership is changing hands";
-    /// Leadership or the majority was lost while the write was under way. It may have been
-    /// executed, or may yet be: a client that repeats it must be able to live with it happening twice.
-    OUTCOME_UNKNOWN = "ERR outcome unknown: leadership or the majority was lost while this write was being replicated";
+    TRY_AGAIN = "TRYAGAIN The write was not accepted because the leader is changing";
+    /// Leadership or the quorum was lost while the write was in flight. It may have been executed
+    /// or may still be, so a client that retries must tolerate executing it twice.
+    OUTCOME_UNKNOWN = "ERR outcome unknown: leadership or quorum was lost while this write was being replicated";
     /// Too many connections.
     MAX_CLIENTS = "ERR max number of clients reached";
     /// `CLUSTER …` with `cluster-enabled no`.
     CLUSTER_DISABLED = "ERR This instance has cluster support disabled";
-    /// A stranger's connection while no password is set.
+    /// A non-loopback connection in protected mode.
     PROTECTED = "DENIED Quoris is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Quoris you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Quoris from the same host the server is running, however MAKE SURE Quoris is not publicly accessible from internet if you do so. 2) Disable the protected mode by editing the configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.";
-    /// A command that needs the data, while a node that starts is reading it.
+    /// A command that needs the data while the node is still loading it.
     LOADING = "LOADING Redis is loading the dataset in memory";
     /// `SAVE` and `BGSAVE` while a snapshot is taken.
     SAVING = "ERR Background save already in progress";
@@ -53,37 +53,39 @@ errors! {
     REWRITING = "ERR Background append only file rewriting already in progress";
     /// `BGSAVE` during `BGREWRITEAOF`.
     REWRITING_NOW = "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.";
-    /// `SAVE` on a node whose storage does not take a snapshot.
-    SAVE_FAILED = "ERR the snapshot could not be taken, see the log";
-    /// `MODULE LOAD` and its siblings: they are never enabled.
+    /// `SAVE` when the snapshot cannot be written.
+    SAVE_FAILED = "ERR failed to write the snapshot, see the server log";
+    /// `MODULE LOAD` and related subcommands, which are always disabled.
     NO_MODULES = "ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.";
-    /// `REPLICAOF` and `SLAVEOF` on a node that is not alone.
+    /// `REPLICAOF` or `SLAVEOF` on a node of a multi-node cluster.
     REPLICAOF_IN_CLUSTER = "ERR REPLICAOF not allowed in cluster mode.";
     /// `FAILOVER` with `cluster-enabled yes`.
     FAILOVER_IN_CLUSTER = "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.";
-    /// `REPLICAOF` would replace what the node has.
-    REPLICAOF_NOT_EMPTY = "ERR only an empty node begins to follow another server: see FLUSHALL, FUNCTION FLUSH and cluster-cli import";
-    /// A write that cannot be redirected, on a node that follows.
+    /// `REPLICAOF` would replace existing data.
+    REPLICAOF_NOT_EMPTY = "ERR REPLICAOF requires an empty node: see FLUSHALL, FUNCTION FLUSH and cluster-cli \
+     import";
+    /// A write on a replica that cannot be redirected.
     READ_ONLY = "READONLY You can't write against a read only replica.";
-    /// `ACL GENPASS` with a length that does not fit.
+    /// `ACL GENPASS` with a length out of range.
     PASSWORD_BITS = "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
     /// `ACL LOAD` and `ACL SAVE` without `aclfile`.
     NO_ACL_FILE = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.";
     /// A writing script of a restricted user while a replica of the shard does not support that yet.
-    CALLERS_UNKNOWN = "ERR scripts of a user with limits can run when all nodes of the shard are there and of this release";
-    /// A change of users without a majority of the nodes that keep the topology. Nothing has changed.
-    USERS_NOT_AGREED = "CLUSTERDOWN the nodes that keep the topology do not agree to a change of users now";
-    /// The same if it may have changed, or may yet.
-    USERS_IN_DOUBT = "ERR it is not known whether the cluster has agreed to the change of users";
+    CALLERS_UNKNOWN = "ERR scripts of a restricted user require all nodes of the shard to be reachable and \
+     running this release";
+    /// An ACL change while the topology group has no quorum. Nothing has changed.
+    USERS_NOT_AGREED = "CLUSTERDOWN the topology group cannot commit ACL changes at the moment";
+    /// An ACL change that may have been committed or may still be.
+    USERS_IN_DOUBT = "ERR it is not known whether the ACL change was committed";
     /// `WAIT` and `WAITAOF` with a negative timeout.
     NEGATIVE_TIMEOUT = "ERR timeout is negative";
-    /// A timeout that is no number.
+    /// A non-numeric timeout.
     BAD_TIMEOUT = "ERR timeout is not an integer or out of range";
-    /// A waiting client of a node that does not lead any more.
+    /// Sent to blocked clients when the node loses leadership and no new leader is known.
     UNBLOCKED_BY_LOSS = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
     /// `CLIENT UNBLOCK … ERROR`.
     UNBLOCKED_BY_CLIENT = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-    /// `CLIENT UNBLOCK` with another word.
+    /// `CLIENT UNBLOCK` with an unknown reason.
     BAD_UNBLOCK = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
     /// `MULTI` after `MULTI`.
     NESTED_MULTI = "ERR MULTI calls can not be nested";
@@ -97,24 +99,25 @@ errors! {
     NO_MULTI = "ERR Command not allowed inside a transaction";
     /// `EXEC` after a command was refused.
     EXEC_ABORT = "EXECABORT Transaction discarded because of previous errors.";
-    /// A command of the node that turned out to take time, inside `EXEC`.
+    /// A node command inside `EXEC` that would have to reply asynchronously.
     NOT_IN_EXEC = "ERR This command cannot be part of a transaction";
     /// `MONITOR` inside `EXEC`.
     MONITOR_DENIED = "ERR MONITOR isn't allowed for DENY BLOCKING client";
-    /// `SSUBSCRIBE` inside `EXEC`, where its siblings are allowed.
+    /// `SSUBSCRIBE` inside `EXEC`. The other subscribe commands are allowed there.
     SSUBSCRIBE_DENIED = "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client";
-    /// A command while a script runs for long.
+    /// A command while a script has exceeded the busy threshold.
     BUSY_SCRIPT = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
-    /// The same while a function does.
+    /// A command while a function has exceeded the busy threshold.
     BUSY_FUNCTION = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
-    /// A script that only read and ran for long, on a node that began or ceased to lead. Nothing
-    /// was changed: retry.
-    SCRIPT_ENDED = "TRYAGAIN The script was ended because leadership is changing hands";
+    /// A long read-only script was aborted because the node gained or lost leadership. Nothing was
+    /// changed; safe to retry.
+    SCRIPT_ENDED = "TRYAGAIN The script was aborted because the leader is changing";
     /// `DEBUG SET-DISABLE-DENY-SCRIPTS` on a follower.
-    DEBUG_ON_LEADER = "ERR it is the same for the whole shard: set it on the shard's leader";
-    /// `CONFIG SET` of directives of which each has to take effect before the next can.
-    MOVES_ALONE = "ERR CONFIG SET of port and bind, of requirepass, and of directives of the whole shard cannot be combined";
-    /// `SHUTDOWN ABORT` while nothing shuts down.
+    DEBUG_ON_LEADER = "ERR this setting applies to the whole shard: set it on the shard's leader";
+    /// `CONFIG SET` with several directives that each have to be applied on their own.
+    MOVES_ALONE = "ERR CONFIG SET cannot combine port or bind, requirepass, and shard-wide directives in \
+     one call";
+    /// `SHUTDOWN ABORT` without a shutdown in progress.
     NO_SHUTDOWN = "ERR No shutdown in progress.";
 }
 
@@ -125,7 +128,7 @@ pub fn exec_aborted(error: &CommandError) -> CommandError {
     CommandError::text(format!("EXECABORT Transaction discarded because of: {reason}"))
 }
 
-/// `BUSY …`: a script has been running for long.
+/// `BUSY …`: a script or function has exceeded the busy threshold.
 pub fn busy(is_function: bool) -> CommandError {
     if is_function { BUSY_FUNCTION } else { BUSY_SCRIPT }
 }

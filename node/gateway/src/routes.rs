@@ -1,12 +1,12 @@
-//! Where a command for a slot is to be executed, as the dispatcher asks it.
+//! Slot routing as the dispatcher sees it.
 //!
-//! The topology answers: see [`quoris_cluster`].
+//! The implementation is backed by the topology: see [`quoris_cluster`].
 
 use quoris_cluster::{Cluster, Route};
 use quoris_consensus::RaftId;
 use quoris_engine::{SLOT_COUNT, Slot};
 
-/// Knows the topology.
+/// Routing queries against the topology.
 pub trait Routes {
     /// Whether there is one shard, so that commands may have keys of different slots.
     fn is_single_shard(&self) -> bool;
@@ -14,11 +14,11 @@ pub trait Routes {
     /// Whether this node's shard owns the slot.
     fn owns(&self, slot: Slot) -> bool;
 
-    /// Where a command for `slot` goes. `leads`: this node leads its own shard. `readonly`: the
-    /// connection has said `READONLY` and the command only reads. `tls`: it is told ports for TLS.
+    /// Decides where a command for `slot` runs. `is_leader`: this node leads its shard. `readonly`:
+    /// the command is a read on a `READONLY` connection. `tls`: redirections use TLS ports.
     fn decide(&self, slot: Slot, leads: bool, readonly: bool, tls: bool) -> Route;
 
-    /// Where clients reach a node, those who come by TLS or others.
+    /// Returns a node's client address, with its TLS port if `tls` is set.
     fn client_address(&self, node: RaftId, tls: bool) -> Option<(String, u16)>;
 }
 
@@ -41,7 +41,7 @@ impl Routes for Cluster {
 }
 
 fn slot_of(slot: Slot) -> quoris_topology::Slot {
-    quoris_topology::Slot::new(slot.number()).expect("both crates have the same slots")
+    quoris_topology::Slot::new(slot.number()).expect("both crates use the same slot range")
 }
 
 /// A set of slots, one bit each.
@@ -49,7 +49,7 @@ fn slot_of(slot: Slot) -> quoris_topology::Slot {
 pub(crate) struct SlotSet(Box<[u64; SLOT_COUNT / 64]>);
 
 impl SlotSet {
-    /// The slots that `routes` says this node's shard owns.
+    /// Returns the slots that `routes` assigns to this node's shard.
     pub(crate) fn owned(routes: &dyn Routes) -> Self {
         let mut set = SlotSet(Box::new([0; SLOT_COUNT / 64]));
         for slot in (0..SLOT_COUNT as u16).filter_map(Slot::new) {
@@ -60,7 +60,7 @@ impl SlotSet {
         set
     }
 
-    /// Those of them that `stay`.
+    /// Returns the subset of slots for which `keep` is true.
     pub(crate) fn only(&self, stays: impl Fn(Slot) -> bool) -> Self {
         let mut set = SlotSet(Box::new([0; SLOT_COUNT / 64]));
         for slot in (0..SLOT_COUNT as u16).filter_map(Slot::new) {

@@ -1,4 +1,4 @@
-//! The life of a gateway, as the node that it belongs to leads it: what runs when, and how it ends.
+//! Gateway startup and graceful shutdown, driven by the node that owns it.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,23 +17,23 @@ use crate::turn::Failure;
 use crate::waits::Pause;
 use crate::{blocking, claims, defrag, failing, flush, samples, stranded, upkeep, upstream};
 
-/// How long a node that stops waits for the commands under way.
+/// How long a stopping node waits for commands in flight.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// How long nothing has to arrive before a node goes that nobody takes over from.
+/// A stopping node exits once it has received no input for this long.
 const SILENCE: Duration = Duration::from_millis(25);
 
-/// Who is sent elsewhere may come back on another connection, with what somebody has told him just before.
+/// Minimum drain time with active clients. A redirected client may return on another connection
+/// because of routing information that it fetched just before.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// Who has sent something within so many milliseconds is expected to do so again.
+/// A client that was active within this many milliseconds is expected to send more requests.
 const RECENT_MS: u64 = 1000;
 
-/// How often it looks.
 const LOOK: Duration = Duration::from_millis(1);
 
 impl Gateway {
-    /// Starts what clients need even before the shard's data is there.
+    /// Starts the tasks that clients need even before the shard's data is loaded.
     pub fn begin(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(flush::run(Rc::clone(self)));
         tasks.spawn_local(pubsub::run(Rc::clone(self)));
@@ -41,7 +41,7 @@ impl Gateway {
         tasks.spawn_local(enforce_authentication_timeout(Rc::clone(self)));
     }
 
-    /// Starts the rest, now that the shard's group has started.
+    /// Starts the remaining tasks. The shard's Raft group must be running.
     pub fn go_on(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(upkeep::run(Rc::clone(self)));
         tasks.spawn_local(blocking::run(Rc::clone(self)));
@@ -58,14 +58,14 @@ impl Gateway {
         self.trace_if_wanted();
     }
 
-    /// Lets clients in.
+    /// Starts accepting connections on `listeners`.
     pub fn accept(self: &Rc<Self>, doors: Vec<Door>) {
         self.doors.accept(self, doors);
     }
 
-    /// Waits until the commands under way have been answered. If there is a new leader, clients are sent to
-    /// it, and are given the time to ask and to hear of it; they may also ask this node who leads what. If
-    /// there is none, new commands are held back.
+    /// Waits until the commands in flight have been answered. If there is a new leader, active
+    /// clients get time to be redirected to it and to refresh their slot maps from this node.
+    /// Otherwise new commands are paused.
     pub async fn drain(self: &Rc<Self>) {
         let begun = Instant::now();
         let (begun_ms, end) = (self.shard.unix_ms(begun), begun + DRAIN);
@@ -87,14 +87,14 @@ impl Gateway {
         }
     }
 
-    /// Who leads the shard instead of this node.
+    /// Returns the shard's leader if it is another node.
     fn successor(&self) -> Option<RaftId> {
         let leader = self.shard.status().standing.leader;
         leader.filter(|leader| *leader != self.cluster().raft_id())
     }
 
-    /// Whether some client would still come to this node, not knowing that another one leads since
-    /// `begun_ms`.
+    /// Whether a recently active client has sent nothing since `begun_ms`, and so has not been
+    /// redirected to the new leader yet.
     fn expects_requests(&self, begun_ms: u64) -> bool {
         if self.successor().is_none() {
             return false;
@@ -104,8 +104,9 @@ impl Gateway {
         self.sessions.list().iter().any(|session| is_expected(session.active_ms.get()))
     }
 
-    /// Lets nobody in any more and closes all connections. Waits until their tasks have noticed: what
-    /// they hold of the node would outlive it. One whose task has panicked never will.
+    /// Stops listening and closes all connections. Waits for their tasks to end, because their
+    /// references would keep the node's state alive. The wait is bounded, since a task that
+    /// panicked never removes its session.
     pub async fn close(&self) {
         self.doors.close().await;
         let end = Instant::now() + DRAIN;
@@ -115,12 +116,13 @@ impl Gateway {
         }
     }
 
-    /// Receives what other nodes' clients have published.
+    /// Returns the handler for pub/sub messages from other nodes.
     pub fn messages(self: &Rc<Self>) -> Rc<dyn Messages> {
         Rc::new(NodeMessages::new(self))
     }
 
-    /// Lets requests look again when something has changed that decides where they go.
+    /// Returns a callback that retries parked requests when the topology or a shard's leader
+    /// changes.
     pub fn follow_cluster(self: &Rc<Self>) -> impl Fn(Turn) + 'static {
         let gateway = Rc::downgrade(self);
         move |turn| {
@@ -132,7 +134,7 @@ impl Gateway {
         }
     }
 
-    /// Tells the clients of a batch that was not applied under its tag.
+    /// Returns a callback that replies to the clients of a failed proposal.
     pub fn outcomes(self: &Rc<Self>) -> Outcomes {
         let gateway = SendWrapper::new(Rc::downgrade(self));
         Arc::new(move |tag, outcome| {

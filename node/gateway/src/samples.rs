@@ -1,4 +1,4 @@
-//! Takes samples of the node's main metrics for its [journal](quoris_world::journal).
+//! Periodically records the node's main metrics in its event log.
 
 use std::rc::Rc;
 
@@ -26,8 +26,8 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     }
 }
 
-/// The journal's database takes memory, none of which is data. So what a node takes without data is
-/// looked up again when it is open, unless somebody was faster.
+/// Measures the baseline memory usage again once the event log's database is open, because that
+/// memory is not data. Skipped if the key count changed in the meantime.
 async fn note_overhead(gateway: &Gateway) {
     let key_count = gateway.shard.key_count();
     let nothing = Query { what: What::Events, since_ms: 0, count: 0 };
@@ -39,7 +39,7 @@ async fn note_overhead(gateway: &Gateway) {
     }
 }
 
-/// What only grows, but for `CONFIG RESETSTAT`.
+/// Counters that only increase, except on `CONFIG RESETSTAT`.
 struct Counts {
     commands: u64,
     bytes_in: u64,

@@ -1,7 +1,7 @@
-//! One client: who it is, what it selected, what it has yet to receive.
+//! Per-client state: identity, connection settings, and input and output buffers.
 //!
-//! A session is state only; the task that reads its socket is in [`crate::connection`]. Whoever has
-//! an `Rc<Session>` may append replies to it, kill it, or release it from waiting.
+//! A session holds only state; the task that reads its socket is in [`crate::connection`]. Any
+//! holder of an `Rc<Session>` may append replies, kill the connection or unpark it.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -24,97 +24,90 @@ use crate::tracking::Track;
 use crate::transactions::{Transaction, Watching};
 use crate::users::{DEFAULT, User};
 
-/// Bytes that have been sent and are kept in front of those that have not.
+/// Sent bytes may stay at the front of the output buffer up to this size before it is compacted.
 const SENT_KEPT: usize = 64 * 1024;
 
-/// Why a connection runs no further commands for now.
+/// Why a connection is currently not running further commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Hold {
-    /// It does run them.
     #[default]
     Free,
-    /// Its writes are on their way through the log.
+    /// Its writes are waiting to be committed and applied.
     Batch,
-    /// Whether this node still leads is being asked.
+    /// A `ReadIndex` round is confirming that this node is still the leader.
     Lease,
     /// Its read must see an expiry that the leader has yet to commit.
     Expiry,
-    /// Nobody is known to lead its shard.
+    /// The shard has no known leader.
     Leader,
     /// `CLIENT PAUSE`.
     Paused,
-    /// A key that it watches may be changed by what is under way.
+    /// A batch in flight may modify a key that it watches.
     InFlight,
-    /// Another client's script runs.
+    /// Another client's script is running.
     Script,
-    /// A command answers later.
+    /// An asynchronous command has not replied yet.
     Later,
-    /// It waits for something to appear in a key.
+    /// It is blocked on a key.
     Blocked,
 }
 
-/// Whether a connection goes on.
+/// Whether and when a connection closes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ending {
-    /// It does.
     #[default]
     Open,
-    /// It closes when its output is out.
+    /// Closes after its pending output is sent.
     AfterReply,
-    /// It closes now.
+    /// Closes immediately.
     Now,
 }
 
 /// Which replies a client wants (`CLIENT REPLY`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
-    /// All.
     #[default]
     On,
-    /// None.
     Off,
-    /// None to the command that asked for it, and none to the next.
+    /// Suppresses the replies to the current command and the next one.
     SkipNext,
-    /// None to this one.
+    /// Suppresses the reply to the current command.
     Skip,
 }
 
-/// What a connection has received and not yet run.
+/// Input that has been received but not executed.
 #[derive(Debug, Default)]
 pub(crate) struct Input {
     /// Bytes from the beginning of the first command that has not run.
     pub(crate) bytes: Vec<u8>,
-    /// How far that command was parsed.
+    /// Parser state for that command.
     pub(crate) parser: RequestParser,
     /// The arguments found so far.
     pub(crate) spans: Vec<Span>,
 }
 
-/// Replies on their way to the client.
+/// Replies that have not been sent completely.
 #[derive(Debug, Default)]
 struct Output {
     bytes: Vec<u8>,
-    /// How many of them the kernel has taken.
+    /// Number of leading bytes already written to the socket.
     sent: usize,
 }
 
-/// One client.
+/// The state of one client connection.
 pub struct Session {
-    /// Its number, never reused.
+    /// The client ID, which is never reused.
     pub id: u64,
-    /// Where it comes from.
     pub peer: SocketAddr,
-    /// Where it connected to.
     pub local: SocketAddr,
     /// When it connected, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// The number of its socket in the process; -1 if it has none.
+    /// The socket's file descriptor, or -1 if it has none.
     pub descriptor: Cell<i32>,
-    /// It came by TLS.
+    /// The connection uses TLS.
     pub is_encrypted: Cell<bool>,
     /// The selected database.
     pub db: Cell<u16>,
-    /// What it speaks.
     pub protocol: Cell<Protocol>,
     /// `CLIENT SETNAME`; empty for none.
     pub name: RefCell<Vec<u8>>,
@@ -124,19 +117,18 @@ pub struct Session {
     pub library_version: RefCell<Vec<u8>>,
     /// `CLIENT SETINFO TRACEPARENT`.
     pub(crate) parent: Cell<Option<Parent>>,
-    /// May run commands.
     pub authenticated: Cell<bool>,
-    /// The same, and nothing is denied to it: no command has to be checked.
+    /// Authenticated as a user without restrictions, so ACL checks are skipped.
     pub(crate) is_free: Cell<bool>,
     /// Present until the client authenticates for the first time.
     pub(crate) ticket: RefCell<Option<Ticket>>,
-    /// Its user is no more: it closes when the command under way has been answered.
+    /// Its user was deleted. The connection closes after the current command's reply.
     pub(crate) is_dismissed: Cell<bool>,
-    /// Who it is; none before the node has greeted it.
+    /// `None` until the connection has been set up.
     user: RefCell<Option<Rc<User>>>,
-    /// Said `READONLY`.
+    /// `READONLY`.
     pub readonly: Cell<bool>,
-    /// Said `ASKING`, for the next command.
+    /// `ASKING`, which applies to the next command.
     pub asking: Cell<bool>,
     /// `CLIENT NO-EVICT`.
     pub no_evict: Cell<bool>,
@@ -144,71 +136,71 @@ pub struct Session {
     pub no_touch: Cell<bool>,
     /// `CLIENT REPLY`.
     pub reply_mode: Cell<ReplyMode>,
-    /// When it last sent something, in milliseconds since the Unix epoch.
+    /// Time of the last input, in milliseconds since the Unix epoch.
     pub active_ms: Cell<u64>,
-    /// The number of the last command in the registry.
+    /// The registry index of the last command.
     pub last_command: Cell<Option<u16>>,
     /// Commands run.
     pub commands: Cell<u64>,
     /// Bytes received.
     pub bytes_in: Cell<u64>,
-    /// Bytes that are being run at the moment, in whosever buffer they are.
+    /// Size of the input being executed, whether it is in this session's buffer or the shared one.
     pub(crate) running_bytes: Cell<usize>,
     /// Bytes sent.
     pub bytes_out: Cell<u64>,
-    /// The index in the log of its last write.
+    /// The log index of its last write.
     pub(crate) last_write: Cell<Option<u64>>,
     pub(crate) hold: Cell<Hold>,
     pub(crate) later: RefCell<Option<LocalBoxFuture<'static, Result>>>,
-    /// Ends its wait for followers before the time: with an error, if there is one.
+    /// Interrupts `WAIT` or `WAITAOF`, optionally with an error.
     pub(crate) unblock: Cell<Option<oneshot::Sender<Option<CommandError>>>>,
-    /// What it has subscribed to.
     pub(crate) subscriptions: RefCell<Option<Box<Subscriptions>>>,
-    /// It has subscribed to something.
+    /// It has at least one subscription.
     pub(crate) is_subscriber: Cell<bool>,
-    /// How it is told of changes to what it caches.
+    /// `CLIENT TRACKING` options.
     pub(crate) tracking: RefCell<Option<Box<Track>>>,
-    /// What it reads is remembered for that.
+    /// The keys that it reads are recorded in the tracking table.
     pub(crate) is_remembered: Cell<bool>,
-    /// What it has said since `MULTI`.
+    /// The commands queued since `MULTI`.
     pub(crate) transaction: RefCell<Option<Box<Transaction>>>,
     pub(crate) watching: RefCell<Option<Box<Watching>>>,
-    /// The backup that it fetches or brings.
+    /// The backup or restore transfer in progress.
     pub(crate) copying: RefCell<Option<Box<Copying>>>,
-    /// What is known of it as a replica of another kind.
+    /// Replication state if the client is a Redis replica.
     pub(crate) link: RefCell<Option<Box<Link>>>,
-    /// Whether it waits for a key.
+    /// State of its blocking command.
     pub(crate) wait: RefCell<Wait>,
-    /// A command of it runs inside `EXEC`, where nothing may wait.
+    /// One of its commands is running inside `EXEC`, where blocking is not allowed.
     pub(crate) in_exec: Cell<bool>,
-    /// Since when its first command waits for a leader.
+    /// When its next command started waiting for a leader.
     pub(crate) leaderless: Cell<Option<Instant>>,
-    /// What has been received may be answered: a majority said so after it had arrived.
+    /// A `ReadIndex` round confirmed leadership after this input arrived, so its reads are
+    /// linearizable without a lease.
     pub(crate) permit: Cell<bool>,
-    /// Shard time was committed for this connection, so its next reads need no [`Hold::Expiry`].
+    /// Shard time was committed for this connection, so its next reads need no
+    /// [`ParkReason::Expiry`].
     pub(crate) time_committed: Cell<bool>,
     pub(crate) input: RefCell<Input>,
-    /// Its input may hold whole commands.
+    /// The input buffer may contain complete commands.
     pub(crate) has_unrun: Cell<bool>,
     pub(crate) soft_limit_since: Cell<Option<Instant>>,
-    /// What it occupied when it was last weighed.
+    /// Its memory usage in bytes at the last update.
     pub(crate) weight: Cell<usize>,
-    /// That again if `CLIENT NO-EVICT` held when it was weighed, else nothing.
+    /// Equal to `memory_bytes` if `CLIENT NO-EVICT` was on at that update, otherwise 0.
     pub(crate) kept_weight: Cell<usize>,
     output: RefCell<Output>,
     ending: Cell<Ending>,
-    /// In the list of those to be flushed at the end of the turn.
+    /// It is in the flusher's list.
     pub(crate) dirty: Cell<bool>,
-    /// The socket did not take everything; the connection's task sends the rest.
+    /// The socket did not accept all output; the connection task sends the rest.
     blocked: Cell<bool>,
-    /// The task has to be woken when something of the above changes.
+    /// The connection task is waiting for [`Session::resume`].
     stalled: Cell<bool>,
     waker: RefCell<Option<Waker>>,
     socket: RefCell<Box<dyn Socket>>,
 }
 
 impl Session {
-    /// A new client on `socket`.
     pub(crate) fn new(
         id: u64,
         socket: Box<dyn Socket>,
@@ -277,47 +269,44 @@ impl Session {
         }
     }
 
-    /// Closes the connection, without sending what is still to be sent.
+    /// Closes the connection and discards unsent output.
     pub fn kill(&self) {
         self.ending.set(Ending::Now);
         self.wake();
     }
 
-    /// Closes the connection once its output is out.
+    /// Closes the connection once its pending output is sent.
     pub fn close_after_reply(&self) {
         if self.ending.get() == Ending::Open {
             self.ending.set(Ending::AfterReply);
         }
     }
 
-    /// Whether the connection goes on.
     pub fn ending(&self) -> Ending {
         self.ending.get()
     }
 
-    /// Why no further command runs.
     pub fn hold(&self) -> Hold {
         self.hold.get()
     }
 
-    /// Whether it has said `MULTI`.
     #[inline]
     pub fn is_in_multi(&self) -> bool {
         self.transaction.borrow().is_some()
     }
 
-    /// Bytes of replies that the kernel has not taken.
+    /// Returns the number of output bytes not yet written to the socket.
     pub fn output_bytes(&self) -> usize {
         let output = self.output.borrow();
         output.bytes.len() - output.sent
     }
 
-    /// Bytes that its own output buffer has room for. Most have none while they are at rest.
+    /// Returns the capacity of the output buffer. Idle sessions usually have none.
     pub fn output_capacity(&self) -> usize {
         self.output.borrow().bytes.capacity()
     }
 
-    /// All that it occupies.
+    /// Returns the memory used by the session, its buffers and its queued transaction.
     pub(crate) fn bytes(&self) -> usize {
         let queued = self.transaction.borrow().as_ref().map_or(0, |queued| queued.bytes());
         size_of::<Self>() + self.input_capacity() + self.output_capacity() + queued
@@ -328,9 +317,9 @@ impl Session {
         self.input.try_borrow().map_or(0, |input| input.bytes.capacity())
     }
 
-    /// Bytes received that have not run.
+    /// Returns the number of bytes received but not executed.
     pub fn input_bytes(&self) -> usize {
-        // While its commands run, they are not its own buffer's.
+        // The buffer is borrowed while its commands run.
         self.input.try_borrow().map_or(0, |input| input.bytes.len())
     }
 
@@ -347,12 +336,11 @@ impl Session {
         }
     }
 
-    /// The task goes to sleep until [`Session::resume`].
+    /// Marks the task as waiting for [`Session::resume`].
     pub(crate) fn stall(&self) {
         self.stalled.set(true);
     }
 
-    /// Remembers how to wake the connection's task.
     pub(crate) fn remember(&self, cx: &Context<'_>) {
         let mut waker = self.waker.borrow_mut();
         if waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
@@ -366,13 +354,13 @@ impl Session {
         }
     }
 
-    /// Takes the output vector out, to append to it; to be given back with [`Session::put_output`].
+    /// Takes the output buffer for appending. Return it with [`Session::put_output`].
     #[inline]
     pub(crate) fn take_output(&self) -> Vec<u8> {
         std::mem::take(&mut self.output.borrow_mut().bytes)
     }
 
-    /// Gives the output vector back. What was appended meanwhile goes behind it.
+    /// Restores the output buffer. Output appended in the meantime is placed after `bytes`.
     #[inline]
     pub(crate) fn put_output(&self, bytes: Vec<u8>) {
         let output = &mut self.output.borrow_mut().bytes;
@@ -382,13 +370,13 @@ impl Session {
         }
     }
 
-    /// Whether the socket has refused a part of the output.
+    /// Whether the socket's send buffer was full at the last write.
     pub(crate) fn is_blocked(&self) -> bool {
         self.blocked.get()
     }
 
-    /// Sends as much as the socket takes. `Ready(Ok)` when everything is out; the vector is then
-    /// returned for reuse. `total` counts the bytes of all sessions.
+    /// Writes as much output as the socket accepts. Once all of it is sent, returns the emptied
+    /// buffer for reuse. `total` counts the bytes sent by all sessions.
     pub(crate) fn poll_send(
         &self,
         cx: &mut Context<'_>,
@@ -400,7 +388,7 @@ impl Session {
             let rest = &output.bytes[output.sent..];
             let socket = std::pin::Pin::new(&mut **socket);
             if rest.is_empty() {
-                // A socket that encrypts has taken it, and may not have sent it.
+                // A TLS stream may still hold buffered data.
                 if socket.poll_flush(cx)?.is_pending() {
                     self.blocked.set(true);
                     return Poll::Pending;
@@ -415,7 +403,8 @@ impl Session {
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => {
                     self.blocked.set(true);
-                    // A reader that keeps up, but never quite, must not make the vector grow.
+                    // Compact the buffer, or it would grow forever for a client that never fully
+                    // catches up.
                     if output.sent > SENT_KEPT && output.sent > output.bytes.len() / 2 {
                         output.bytes.drain(..output.sent);
                         self.bytes_out.set(self.bytes_out.get() + output.sent as u64);
@@ -434,24 +423,23 @@ impl Session {
         Poll::Ready(Ok(std::mem::take(&mut output.bytes)))
     }
 
-    /// Tells a client that came by TLS that nothing was cut off. Others see that when the socket closes.
+    /// Sends the TLS `close_notify` alert. Does nothing on a plain connection.
     pub(crate) fn hang_up(&self) {
         if self.is_encrypted.get() {
             let mut socket = self.socket.borrow_mut();
             let mut cx = Context::from_waker(Waker::noop());
-            // What the socket does not take now is not worth waiting for.
+            // Best effort: do not wait for the socket.
             let _ = std::pin::Pin::new(&mut **socket).poll_shutdown(&mut cx);
         }
     }
 
-    /// Sends with the connection task's own waker, from outside that task.
+    /// Calls [`Session::poll_send`] from another task, with the connection task's waker.
     pub(crate) fn send(&self, total: &Cell<u64>) -> Poll<std::io::Result<Vec<u8>>> {
         let waker = self.waker.borrow();
         let waker = waker.as_ref().unwrap_or(Waker::noop());
         self.poll_send(&mut Context::from_waker(waker), total)
     }
 
-    /// Reads what has arrived.
     pub(crate) fn poll_read(
         &self,
         cx: &mut Context<'_>,
@@ -466,7 +454,7 @@ impl Session {
         write(&mut Writer::new(&mut output.bytes, self.protocol.get()));
     }
 
-    /// The last command of a transaction has run.
+    /// Resets per-transaction state after the last command of `EXEC`.
     pub(crate) fn leave_exec(&self) {
         self.in_exec.set(false);
         if let Some(track) = &mut *self.tracking.borrow_mut() {
@@ -474,7 +462,8 @@ impl Session {
         }
     }
 
-    /// Appends what has been written already, if there is room without a new vector.
+    /// Appends encoded bytes if the session already has an output buffer. Returns `false`
+    /// otherwise.
     pub(crate) fn append_raw(&self, bytes: &[u8]) -> bool {
         let output = &mut self.output.borrow_mut().bytes;
         let has_vector = output.capacity() > 0;
@@ -484,7 +473,8 @@ impl Session {
         has_vector
     }
 
-    /// Makes the client a user. That may need a password, unless the client is known to have given it.
+    /// Sets the client's user. The client is authenticated if `is_authenticated` is set or the user
+    /// needs no password.
     pub(crate) fn assume(&self, user: Rc<User>, is_known: bool) {
         self.authenticated.set(is_known || user.admits_all());
         self.is_free.set(self.authenticated.get() && user.is_unlimited());
@@ -494,17 +484,15 @@ impl Session {
         }
     }
 
-    /// Who the client is.
     pub(crate) fn user(&self) -> Option<Rc<User>> {
         self.user.borrow().clone()
     }
 
-    /// The name of that.
     pub(crate) fn user_name(&self) -> Vec<u8> {
         self.user.borrow().as_ref().map_or_else(|| DEFAULT.to_vec(), |user| user.name.clone())
     }
 
-    /// Back to the state of a new connection, as `RESET` does. Who the client is has been decided.
+    /// Resets the connection settings for `RESET`. The caller resets the user.
     pub(crate) fn reset(&self) {
         self.db.set(0);
         self.protocol.set(Protocol::Resp2);

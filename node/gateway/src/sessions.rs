@@ -1,4 +1,4 @@
-//! All clients of a node.
+//! The set of connected clients and their total memory usage.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -6,18 +6,18 @@ use std::rc::Rc;
 
 use crate::session::Session;
 
-/// All clients of a node, in the order of their numbers.
+/// All clients of a node, ordered by ID.
 #[derive(Default)]
 pub struct Sessions {
     all: RefCell<BTreeMap<u64, Rc<Session>>>,
     next_id: Cell<u64>,
     bytes: Cell<usize>,
-    /// What those of them occupy who may not be closed for it.
+    /// Memory used by `CLIENT NO-EVICT` clients.
     kept_bytes: Cell<usize>,
 }
 
 impl Sessions {
-    /// The next number.
+    /// Allocates a client ID.
     pub(crate) fn next_id(&self) -> u64 {
         self.next_id.set(self.next_id.get() + 1);
         self.next_id.get()
@@ -33,39 +33,36 @@ impl Sessions {
         }
     }
 
-    /// A client occupies so many bytes now.
+    /// Records that `session` now uses `bytes` of memory.
     pub(crate) fn weigh(&self, session: &Session, bytes: usize) {
         self.bytes.set(self.bytes.get() - session.weight.replace(bytes) + bytes);
         let kept = if session.no_evict.get() { bytes } else { 0 };
         self.kept_bytes.set(self.kept_bytes.get() - session.kept_weight.replace(kept) + kept);
     }
 
-    /// What all of them occupy.
+    /// Returns the total memory usage of all clients.
     pub fn bytes(&self) -> usize {
         self.bytes.get()
     }
 
-    /// Whether anybody occupies something who may be closed for it.
+    /// Whether evicting clients could free any memory.
     pub(crate) fn can_shrink(&self) -> bool {
         self.bytes.get() > self.kept_bytes.get()
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.all.borrow().len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The client with this number.
     pub fn get(&self, id: u64) -> Option<Rc<Session>> {
         self.all.borrow().get(&id).cloned()
     }
 
-    /// All of them, as of now.
+    /// Returns a snapshot of all sessions.
     pub fn list(&self) -> Vec<Rc<Session>> {
         self.all.borrow().values().cloned().collect()
     }

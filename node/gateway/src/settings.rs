@@ -1,4 +1,4 @@
-//! What directives mean to the crates below.
+//! Translates configuration directives into the options of the lower-level crates.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -18,7 +18,7 @@ pub fn durability_of(config: &Config) -> Durability {
     }
 }
 
-/// `cluster-node-timeout`: followers stand for election after half to all of it.
+/// `cluster-node-timeout`. The election timeout is between half of it and all of it.
 pub fn timing_of(config: &Config) -> Timing {
     Timing::for_timeout(config.cluster_node_timeout())
 }
@@ -28,7 +28,7 @@ pub fn log_sizes_of(config: &Config) -> Sizes {
     Sizes { snapshot_after: config.snapshot_log_bytes(), kept: config.repl_backlog_size() }
 }
 
-/// `archive-dir` and what goes with it.
+/// `archive-dir` and the related directives.
 pub fn archive_of(config: &Config) -> Option<ArchiveOptions> {
     Some(ArchiveOptions {
         dir: config.archive_dir()?.to_owned(),
@@ -37,10 +37,10 @@ pub fn archive_of(config: &Config) -> Option<ArchiveOptions> {
     })
 }
 
-/// What the node is told about its part in the cluster; clients connect to `ports`.
+/// Returns the cluster options for a node whose client listeners are bound to `ports`.
 pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
     let owned = |text: Option<&str>| text.map(str::to_owned);
-    // Port 0 stands for whichever the operating system gave, if it gave one.
+    // Port 0 stands for the port that the operating system assigned, if any.
     let or_actual = |told: u16| if config.port() == 0 { ports.plain } else { told };
     ClusterOptions {
         is_enabled: config.cluster_enabled(),
@@ -64,9 +64,9 @@ pub fn cluster_options_of(config: &Config, ports: Ports) -> ClusterOptions {
     }
 }
 
-/// The port that the bus listens at: `cluster-port` or 10000 above the one that
-/// clients connect to. There is no room above the highest ports; a node that is
-/// alone then takes one below, since it needs a port but no particular one.
+/// Returns the cluster bus port: `cluster-port`, or the client port plus 10000. If that overflows,
+/// 10000 is subtracted instead, since a standalone node needs some bus port but not a particular
+/// one.
 pub fn bus_port_of(config: &Config, ports: Ports) -> u16 {
     const OFFSET: u16 = 10_000;
     let (told, port) = (config.bus_port(), ports.main());
@@ -81,7 +81,7 @@ fn announced_bus_port(config: &Config, ports: Ports) -> u16 {
     }
 }
 
-/// `tls-cluster`; `encrypts` says how the cluster was made.
+/// `tls-cluster`. `encrypts` is the setting that the cluster was created with.
 pub fn encryption_of(config: &Config, encrypts: bool) -> Encryption {
     match config.tls_cluster() {
         BusEncryption::Inherited if encrypts => Encryption::On,
@@ -91,10 +91,10 @@ pub fn encryption_of(config: &Config, encrypts: bool) -> Encryption {
     }
 }
 
-/// The addresses that `bind` names, each with whether it may be missing.
+/// Returns the `bind` addresses, each with whether it is optional (prefixed with `-`).
 ///
 /// # Errors
-/// The word that is no address.
+/// Returns the first argument that is not a valid address.
 pub fn addresses_of(config: &Config) -> Result<Vec<(IpAddr, bool)>, String> {
     config.bind().iter().map(|word| address_of(word)).collect()
 }

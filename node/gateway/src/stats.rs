@@ -1,19 +1,19 @@
-//! What the node counts: per command, per error, and in all.
+//! Command, error and connection statistics.
 //!
-//! The budget is 50 ns per command, so the clock is not read for each: a run of cheap commands is
-//! timed as a whole and shared out evenly, and only commands that may take long are timed one by
-//! one.
+//! The overhead budget is 50 ns per command, which rules out reading the clock for each one.
+//! Consecutive cheap commands are timed together and the time is divided evenly. Only potentially
+//! slow commands are timed individually.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Octaves of a latency histogram: up to 2^40 ns, a quarter of an hour.
+/// Number of power-of-two ranges in a latency histogram. It covers 2^40 ns, about 18 minutes.
 const OCTAVES: usize = 40;
-/// Steps within an octave: each is at most 12.5 % wide.
+/// Buckets per power of two, which makes each at most 12.5 % wide.
 const STEPS: usize = 8;
 
-/// How long a command took, how often.
+/// A log-linear histogram of durations in nanoseconds.
 #[derive(Clone, Debug)]
 pub struct Histogram {
     counts: Box<[u64]>,
@@ -32,19 +32,19 @@ impl Histogram {
         self.counts[bucket(nanos)] += count;
     }
 
-    /// Adds the samples of another one.
+    /// Adds the samples of `other`.
     pub fn add(&mut self, other: &Histogram) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(count, more)| *count += more);
     }
 
-    /// The samples that have come since it was `before`.
+    /// Returns the samples recorded since the earlier copy `before`.
     #[must_use]
     pub fn since(&self, before: &Histogram) -> Histogram {
         let counts = self.counts.iter().zip(&before.counts);
         Histogram { counts: counts.map(|(now, before)| now.saturating_sub(*before)).collect() }
     }
 
-    /// These samples, with as many of the shortest replaced by those of `longer` as that has.
+    /// Removes as many of the shortest samples as `longer` contains, then adds those of `longer`.
     #[must_use]
     pub fn replace_shortest(mut self, longer: &Histogram) -> Histogram {
         let mut left: u64 = longer.counts.iter().sum();
@@ -71,8 +71,7 @@ impl Histogram {
         0
     }
 
-    /// Upper bounds in nanoseconds, each with the number of samples up to it; only where samples
-    /// are.
+    /// Returns the upper bound in nanoseconds and the cumulative count of each non-empty bucket.
     pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let mut seen = 0;
         self.counts.iter().enumerate().filter(|(_, count)| **count > 0).map(
@@ -100,25 +99,25 @@ fn upper_bound(index: usize) -> u64 {
     ((STEPS + step + 1) as u64) << (octave - 3)
 }
 
-/// What is counted about one command or subcommand.
+/// Statistics of one command or subcommand.
 #[derive(Clone, Debug, Default)]
 pub struct CommandStats {
     /// Calls that ran.
     pub calls: u64,
-    /// Time in them, in nanoseconds.
+    /// Total execution time.
     pub nanos: u64,
     /// Calls refused before they ran.
     pub rejected: u64,
     /// Calls that ran and failed.
     pub failed: u64,
-    /// How long calls took; made at the first call.
+    /// Execution times. Allocated at the first call.
     pub latency: Option<Histogram>,
 }
 
-/// What the node counts.
+/// The node's statistics, reset by `CONFIG RESETSTAT`.
 #[derive(Debug, Default)]
 pub struct Stats {
-    /// By the command's number in the registry.
+    /// Indexed by the command's registry index.
     commands: RefCell<Vec<CommandStats>>,
     /// For commands that went through the log: the time from their arrival until they had run, including
     /// the wait for the commit. Measured once per batch.
@@ -127,8 +126,7 @@ pub struct Stats {
     errors: RefCell<BTreeMap<String, u64>>,
     /// Commands run.
     pub commands_processed: Cell<u64>,
-    /// What clients were refused because of who they are: commands, keys, channels, and who they said they
-    /// were.
+    /// ACL denials for commands, keys, channels and authentication.
     pub(crate) denied: [Cell<u64>; 4],
     /// Connections accepted.
     pub connections_received: Cell<u64>,
@@ -138,11 +136,11 @@ pub struct Stats {
     pub bytes_in: Cell<u64>,
     /// Bytes sent to clients.
     pub bytes_out: Cell<u64>,
-    /// How often something was received from a client.
+    /// Number of socket reads.
     pub receives: Cell<u64>,
-    /// How often something was sent to one.
+    /// Number of socket writes.
     pub sends: Cell<u64>,
-    /// Turns of the loop in which there was something to do.
+    /// Event loop iterations that had work for the flusher.
     pub turns: Cell<u64>,
     /// Clients closed because of `client-query-buffer-limit`.
     pub closed_for_input: Cell<u64>,
@@ -163,7 +161,7 @@ impl Stats {
         stats
     }
 
-    /// Counts `calls` calls that took `elapsed` in all.
+    /// Records `calls` calls with a total duration of `elapsed`.
     pub fn ran(&self, number: u16, calls: u64, elapsed: Duration) {
         let nanos = elapsed.as_nanos() as u64;
         let mut commands = self.commands.borrow_mut();
@@ -214,12 +212,12 @@ impl Stats {
         }
     }
 
-    /// How many errors of a code there were.
+    /// Returns the number of error replies with this code.
     pub fn errors(&self, code: &str) -> u64 {
         self.errors.borrow().get(code).copied().unwrap_or(0)
     }
 
-    /// The time in all commands.
+    /// Returns the total execution time of all commands.
     pub fn commands_time(&self) -> Duration {
         Duration::from_nanos(self.commands.borrow().iter().map(|stats| stats.nanos).sum())
     }

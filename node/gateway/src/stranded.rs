@@ -1,10 +1,10 @@
-//! Answers clients whose writes wait for a majority that is not there.
+//! Times out writes that are waiting for an unreachable quorum.
 //!
-//! A leader that is cut off keeps its entries: they commit if its followers come back before
-//! another leader is elected, and are lost if not. Until then nobody knows, and clients should not
-//! wait for as long as a cable stays unplugged. So writes that have waited for a failover's length are
-//! answered with "outcome unknown" if the lease cannot be renewed either; where it can, the
-//! majority is there and merely slow.
+//! A partitioned leader keeps its uncommitted entries. They commit if its followers return before
+//! another leader is elected, and are lost otherwise. Clients should not wait for the whole
+//! partition to find out. A write that has waited as long as a failover takes is therefore answered
+//! with "outcome unknown", but only if the lease cannot be renewed either. If it can, the quorum is
+//! reachable and merely slow.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -16,20 +16,19 @@ use crate::failing;
 use crate::gateway::Gateway;
 use crate::turn::Failure;
 
-/// How often somebody looks.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Looks for stranded writes, until it is dropped.
+/// Checks for timed-out proposals until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
-    // What had been proposed at each of the last looks, the oldest first.
+    // `proposed` holds the newest tag at each of the recent checks, oldest first.
     let limit = gateway.cluster().timing().leaderless_timeout();
     let mut proposed = VecDeque::from(vec![0; (limit.as_millis() / LOOK.as_millis()) as usize]);
     loop {
         sleep(LOOK).await;
         proposed.push_back(gateway.pending.borrow().newest());
-        let newest = proposed.pop_front().expect("it never gets shorter");
+        let newest = proposed.pop_front().expect("an element was just pushed");
         if gateway.scripts.is_running() {
-            // It is why they wait.
+            // The proposals are waiting for the script, not for a quorum.
             continue;
         }
         if gateway.pending.borrow().up_to(newest).is_empty() || has_majority(&gateway).await {
@@ -37,7 +36,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         }
         let tags = gateway.pending.borrow().up_to(newest);
         if !tags.is_empty() {
-            tracing::warn!("no majority answers: the outcome of {} entries is unknown", tags.len());
+            tracing::warn!(entries = tags.len(), "no quorum; outcome of pending writes is unknown");
         }
         for tag in tags {
             failing::fail(&gateway, tag, &Failure::Unknown);

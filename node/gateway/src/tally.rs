@@ -8,14 +8,14 @@ use crate::gateway::Gateway;
 use crate::registry::Entry;
 use crate::stats::Stats;
 
-/// How many cheap commands are timed together.
+/// Maximum number of cheap commands that share one clock reading.
 const TOGETHER: usize = 16;
 
-/// Commands that have run since the clock was last read.
+/// Tracks the commands that have run since the clock was last read.
 pub(crate) struct Tally<'a> {
     stats: &'a Stats,
     since: Instant,
-    /// Even cheap commands are timed one by one.
+    /// Time even cheap commands individually.
     each: bool,
     numbers: [u16; TOGETHER],
     len: usize,
@@ -28,7 +28,7 @@ impl<'a> Tally<'a> {
         Tally { stats, since, each, numbers: [0; TOGETHER], len: 0 }
     }
 
-    /// A command is about to run.
+    /// Call before a command runs.
     #[inline]
     pub(crate) fn before(&mut self, entry: &Entry) {
         if !entry.is_cheap && self.len > 0 {
@@ -36,7 +36,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// It has run. Returns how long it took, if it was timed on its own.
+    /// Call after a command has run. Returns its duration if it was timed individually.
     #[inline]
     pub(crate) fn after(&mut self, entry: &Entry) -> Option<Duration> {
         self.numbers[self.len] = entry.number;
@@ -47,12 +47,12 @@ impl<'a> Tally<'a> {
         None
     }
 
-    /// A command that has been counted, and waited, is about to run again.
+    /// Call before retrying a blocked command, which has already been counted.
     pub(crate) fn before_again(&mut self) {
         self.close();
     }
 
-    /// It has run. Returns how long that took, which is added to its time.
+    /// Adds the retry's duration to the command's total without counting a call, and returns it.
     pub(crate) fn after_again(&mut self, entry: &Entry) -> Duration {
         let now = Instant::now();
         let time = now.saturating_duration_since(self.since);
@@ -66,7 +66,7 @@ impl<'a> Tally<'a> {
         self.since
     }
 
-    /// Shares out the time since the last call, and returns it if it is all one command's.
+    /// Divides the elapsed time among the untimed commands. Returns it if there was exactly one.
     pub(crate) fn close(&mut self) -> Option<Duration> {
         if self.len == 0 {
             return None;

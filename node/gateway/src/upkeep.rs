@@ -1,4 +1,4 @@
-//! What is looked after in the background.
+//! Periodic maintenance, like Redis's `serverCron`, and the handling of leadership changes.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,14 +12,13 @@ use crate::gateway::Gateway;
 use crate::replies;
 use crate::session::Hold;
 
-/// Between two looks whether the new leader is known.
 const LOOK: Duration = Duration::from_millis(25);
 
-/// Looks after clients `hz` times a second, until it is dropped.
+/// Runs periodic maintenance `hz` times per second until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     let mut last_second = Instant::now();
     loop {
-        // Anew each time, because it may be changed.
+        // Read on every iteration, because `CONFIG SET` can change it.
         let hz = gateway.config.borrow().hz().clamp(1, 500);
         sleep(Duration::from_secs(1) / hz).await;
         if gateway.observe.cron_paused.get() {
@@ -37,8 +36,8 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
         }
         if now - last_second >= Duration::from_secs(1) {
             last_second = now;
-            // It may be a new peak. Asking the allocator and the kernel takes too long to do it more
-            // often.
+            // Update the peak memory usage. Querying the allocator and kernel is too slow to do
+            // more often.
             gateway.observe.memory_now(gateway.shard.unix_ms(now));
             close_idle(&gateway);
             gateway.tend_replicas();
@@ -47,7 +46,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     }
 }
 
-/// Closes clients that have been silent for longer than `timeout`.
+/// Closes clients that have been idle for longer than `timeout`.
 fn close_idle(gateway: &Gateway) {
     let Some(timeout) = gateway.config.borrow().timeout() else { return };
     let now_ms = gateway.shard.unix_ms(Instant::now());
@@ -61,8 +60,7 @@ fn close_idle(gateway: &Gateway) {
     }
 }
 
-/// Lets waiting requests go on when leadership changes, and stops the node when its storage has
-/// failed.
+/// Reacts to leadership changes, and stops the node if its Raft group fails.
 pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
     let mut standing = gateway.shard.group().watch();
     let leading = || gateway.shard.group().is_leader().then(|| gateway.shard.group().term());
@@ -72,7 +70,7 @@ pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
         let fault = standing.borrow_and_update().fault.clone();
         gateway.is_confirmed.set(standing.borrow().is_ready);
         if let Some(fault) = fault {
-            tracing::error!("the shard has stopped: {fault}");
+            tracing::error!(error = %fault, "the shard has stopped");
             gateway.stop(Exit::Failed);
             return;
         }
@@ -93,14 +91,15 @@ pub(crate) async fn watch_group(gateway: Rc<Gateway>) {
     }
 }
 
-/// Sends those who wait for a key to the new leader, once it is known who that is.
+/// Redirects blocked clients once the new leader is known, or unblocks them with an error after a
+/// timeout.
 async fn see_off(gateway: Rc<Gateway>) {
     let group = gateway.shard.group();
     let mut standing = group.watch();
     let end = Instant::now() + gateway.cluster().timing().leaderless_timeout();
     while gateway.queues.need_leader() {
         if group.is_leader() {
-            // What has come to their keys meanwhile was not tried for them.
+            // Leader again: retry for any keys that were written in the meantime.
             gateway.waited_databases_changed();
             return gateway.try_ready();
         }

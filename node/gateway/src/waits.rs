@@ -1,7 +1,7 @@
-//! Requests that can be neither run nor refused yet, and what lets them go on.
+//! Parks connections whose next request can be neither executed nor rejected yet.
 //!
-//! A connection that waits keeps its request unrun in its input; going on means to look at it anew.
-//! So there is nothing to hand over, and nothing to lose.
+//! The request stays in the connection's input buffer and is dispatched again when the connection
+//! is unparked, so no request state is handed over or can be lost.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,25 +12,23 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::gateway::Gateway;
 use crate::session::{Hold, Session};
 
-/// How often a request without a leader is looked at, beside at every change of leadership.
+/// Retry interval for requests that wait for a leader. They are also retried on every leadership
+/// change.
 const LOOK: Duration = Duration::from_millis(25);
 
-/// How long a majority is asked for before the requests look again whether their time is over.
+/// Timeout of one lease renewal, after which the waiting requests check their own deadlines.
 const RENEWAL: Duration = Duration::from_secs(1);
 
-/// Which commands `CLIENT PAUSE` holds back.
+/// Which commands `CLIENT PAUSE` suspends, and until when.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pause {
-    /// None.
     #[default]
     Off,
-    /// Those that write.
     Writes(Instant),
-    /// All.
     All(Instant),
 }
 
-/// Who waits for what.
+/// Parked sessions, by reason.
 #[derive(Default)]
 pub(crate) struct Waits {
     lease: RefCell<Vec<Rc<Session>>>,
@@ -43,30 +41,30 @@ pub(crate) struct Waits {
     in_flight: RefCell<Vec<Rc<Session>>>,
     script: RefCell<Vec<Rc<Session>>>,
     pause: Cell<Pause>,
-    /// How many have asked for writes to be held back.
+    /// Number of live [`WritePauseGuard`]s.
     held_writes: Cell<u32>,
 }
 
 impl Waits {
-    /// Lets the requests go on that wait for a leader or another topology.
+    /// Retries the requests that wait for a leader or a topology change.
     pub(crate) fn resume_leaderless(&self) {
         release(self.leaderless.take(), Hold::Leader);
     }
 
-    /// Lets the requests go on that wait for a batch to be over.
+    /// Retries the requests that wait for a batch in flight.
     pub(crate) fn resume_in_flight(&self) {
         if !self.in_flight.borrow().is_empty() {
             release(self.in_flight.take(), Hold::InFlight);
         }
     }
 
-    /// Lets the requests go on that wait while a script runs: it has ended, or it takes long.
+    /// Retries the requests that wait for a script, which has ended or exceeded the busy threshold.
     pub(crate) fn resume_after_script(&self) {
         release(self.script.take(), Hold::Script);
     }
 }
 
-/// See [`Gateway::hold_writes`].
+/// See [`Gateway::pause_writes`].
 #[must_use = "writes resume when it is dropped"]
 pub(crate) struct HeldWrites<'a>(&'a Waits);
 
@@ -86,7 +84,7 @@ fn release(sessions: Vec<Rc<Session>>, from: Hold) {
 }
 
 impl Gateway {
-    /// Holds a connection until `hold` is over.
+    /// Parks a connection and, if necessary, starts the task that will unpark it.
     pub(crate) fn hold(self: &Rc<Self>, session: &Rc<Session>, hold: Hold) {
         session.hold.set(hold);
         let waiting = Rc::clone(session);
@@ -116,8 +114,7 @@ impl Gateway {
         }
     }
 
-    /// `CLIENT PAUSE`: holds commands back until the time that `pause` names. A pause never gets
-    /// shorter or milder by another.
+    /// `CLIENT PAUSE`. A new pause never shortens or weakens the current one.
     pub fn pause(self: &Rc<Self>, pause: Pause) {
         let until = |pause| match pause {
             Pause::Off => None,
@@ -144,13 +141,13 @@ impl Gateway {
         release(self.waits.paused.take(), Hold::Paused);
     }
 
-    /// Holds back client writes until the returned guard is dropped.
+    /// Pauses client writes until the returned guard is dropped.
     pub(crate) fn hold_writes(&self) -> HeldWrites<'_> {
         self.waits.held_writes.set(self.waits.held_writes.get() + 1);
         HeldWrites(&self.waits)
     }
 
-    /// The pause that is in force.
+    /// Returns the pause in effect, or `Off` if it has expired.
     pub fn current_pause(&self) -> Pause {
         match self.waits.pause.get() {
             Pause::Writes(end) | Pause::All(end) if Instant::now() >= end => Pause::Off,
@@ -158,8 +155,8 @@ impl Gateway {
         }
     }
 
-    /// Whether a pause holds a command back: one that `writes` to the log, or `is_held` while clients
-    /// may not write.
+    /// Whether a command must wait for a pause. `writes`: it appends to the log. `pauses_as_write`:
+    /// `CLIENT PAUSE WRITE` applies to it.
     #[inline]
     pub(crate) fn is_paused(&self, writes: bool, is_held: bool) -> bool {
         let waits = &self.waits;
@@ -177,7 +174,7 @@ impl Gateway {
     }
 }
 
-/// Asks the group, once for all that wait by then, whether this node still leads.
+/// Confirms leadership with one `ReadIndex` round for all connections that are waiting by then.
 async fn renew_lease(gateway: Rc<Gateway>) {
     loop {
         let waiting = gateway.waits.lease.take();
@@ -224,8 +221,7 @@ async fn commit_time(gateway: Rc<Gateway>) {
     }
 }
 
-/// Lets requests without a leader look again now and then, so that they notice a new leader, or
-/// that their time is over.
+/// Periodically retries requests that wait for a leader, so that they notice a new one or time out.
 async fn look_for_leader(gateway: Rc<Gateway>) {
     let mut standing = gateway.shard.group().watch();
     while !gateway.waits.leaderless.borrow().is_empty() {

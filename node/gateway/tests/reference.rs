@@ -1,5 +1,5 @@
-//! The page `docs/commands-node.md`, made from the declarations of the commands that a node runs
-//! itself, and compared with them.
+//! Generates the manual's server command reference from the command declarations, and checks that
+//! the checked-in page matches.
 
 #[path = "../../engine/tests/support/page.rs"]
 mod page;
@@ -8,28 +8,28 @@ use quoris_engine::spec::Group;
 use quoris_gateway::commands::FAMILIES;
 
 const INTRODUCTION: &str = "\
-# Commands about the node
+# Server commands
 
-What a node answers itself: connections, messages, transactions, the server and the cluster. The
-commands on data have [a page of their own](commands.md). A name, its arguments and its errors are
-those of Redis 7.2; `since` is the release of Redis (or Valkey) that brought it. The last column
-says what a user of Redis would notice.
+This page lists the connection, pub/sub, transaction, server and cluster commands. Data commands
+are on [a separate page](commands.md). Names, arguments and errors are those of Redis 7.2, and
+`since` is the Redis (or Valkey) release that introduced the command. The last column lists
+differences from Redis.
 
-Three things differ everywhere. A node has no replicas in Redis's sense: the nodes of a shard agree
-on one log, so that what is about following, copying or failing over has another meaning or none.
-What is written to disk is that log and the snapshots that keep it short; what Redis calls the AOF
-is the log, and what it calls the RDB file is a snapshot. Directives that have nothing to direct are
-taken and named in a notice: see [the page of directives](configuration.md).
+Three differences apply throughout. The nodes of a shard replicate one Raft log, so commands for
+Redis's replication and failover have a different meaning or are rejected. Persistence consists
+of that log, which corresponds to Redis's AOF, and the snapshots that compact it, which correspond
+to the RDB file. Directives that do not apply to Quoris are accepted and reported in a notice:
+see the [configuration reference](configuration.md).
 
-This page is made from the declarations of the commands, which `COMMAND DOCS` answers from too.
+This page is generated from the command declarations, which `COMMAND DOCS` also uses.
 ";
 
 const GROUPS: [(Group, &str); 6] = [
     (Group::Connection, "Connections"),
-    (Group::Server, "The server"),
-    (Group::Generic, "Replication and moving keys"),
-    (Group::Cluster, "The cluster"),
-    (Group::PubSub, "Messages"),
+    (Group::Server, "Server"),
+    (Group::Generic, "Replication and key migration"),
+    (Group::Cluster, "Cluster"),
+    (Group::PubSub, "Pub/sub"),
     (Group::Transactions, "Transactions"),
 ];
 
@@ -57,6 +57,6 @@ fn what_is_always_refused_says_so() {
     let all = commands();
     for name in ["failover", "module load", "cluster replicate", "cluster setslot"] {
         let named = all.iter().find(|one| one.name == name).expect("a command");
-        assert!(named.command.spec.differs.contains("refused"), "{name} does not say it");
+        assert!(named.command.spec.differs.contains("rejected"), "{name} lacks the note");
     }
 }

@@ -1,28 +1,25 @@
 //! Glob patterns as `KEYS`, `SCAN … MATCH`, `CONFIG GET` and `PSUBSCRIBE` understand them.
 //!
-//! `*` is any run of bytes, `?` any byte, `[a-c]` and `[^a-c]` a byte in or not in a class, and a
-//! backslash takes the meaning from the byte behind it. Odd patterns mean what they mean in Redis:
-//! a class that is never closed ends with the pattern, a reversed range is turned round, and a
-//! backslash at the very end stands for itself.
+//! `*` matches any run of bytes, `?` any byte, and `[a-c]` or `[^a-c]` a byte in or not in a class.
+//! A backslash escapes the next byte. Malformed patterns behave as in Redis: an unclosed class ends
+//! with the pattern, a reversed range is swapped, and a trailing backslash is literal.
 //!
-//! Only the last `*` that was passed is ever tried again, because a later one can absorb whatever
-//! an earlier one could. The work is therefore at most `pattern.len() * text.len()`, whatever the
-//! pattern: `a*a*a*a*b` cannot stall a node.
+//! Matching backtracks only to the last `*`, because a later one can absorb anything that an
+//! earlier one could. The work is therefore at most `pattern.len() * text.len()`, and patterns such
+//! as `a*a*a*a*b` cannot stall a node.
 
-/// Whether the letters A to Z count as their lower-case forms.
+/// Whether matching distinguishes ASCII case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
-    /// They do not.
     Sensitive,
-    /// They do.
     Insensitive,
 }
 
-/// Whether all of `text` fits `pattern`.
+/// Returns whether all of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let mut rest = pattern;
     let mut at = 0;
-    // Behind the last star: the pattern after it, and where its next attempt begins.
+    // Backtracking state: the pattern after the last star, and where in the text to retry.
     let mut retry: Option<(&[u8], usize)> = None;
     loop {
         if let [b'*', behind @ ..] = rest {
@@ -36,7 +33,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
         let fits = match text.get(at) {
             Some(&byte) => one(rest, byte, case),
             None if rest.is_empty() => return true,
-            // The text is used up, and every later attempt would have even less of it.
+            // The text is exhausted, and any retry would have even less of it.
             None => return false,
         };
         if let Some(behind) = fits {
@@ -51,7 +48,8 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     }
 }
 
-/// The rest of a pattern whose first item, which is no star, fits `byte`.
+/// Matches `byte` against the first item of the pattern, which is not a star. Returns the rest of
+/// the pattern on success.
 fn one(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
     let (fits, behind) = match pattern {
         [] => return None,
@@ -64,8 +62,8 @@ fn one(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
     fits.then_some(behind)
 }
 
-/// Whether `byte` is in the class whose text, without the opening bracket, begins `class`; and
-/// what follows the class.
+/// Returns whether `byte` is in the class at the start of `class` (after the opening bracket), and
+/// the pattern after the class.
 fn in_class(class: &[u8], byte: u8, case: Case) -> (bool, &[u8]) {
     let (negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),

@@ -1,16 +1,26 @@
-//! The Redis serialization protocol: requests in, replies out.
+//! The Redis serialization protocol (RESP2 and RESP3).
 //!
-//! Two halves that share nothing but the format. [`RequestParser`] finds the arguments of the next
-//! command in the bytes that a client sent, without copying them: a command is a row of
-//! [`Span`]s into the read buffer, so that a pipeline of a thousand commands costs a thousand
-//! short loops and no allocation. [`Writer`] appends replies to a byte vector, in RESP2 or RESP3
-//! as the connection chose with `HELLO`; one handler serves both, because a [`Writer`] knows how
-//! a map, a set, a null or a double looks in each. For programs on the other end of the connection
-//! (the command-line tool, tests) [`Reply`] reads what a writer wrote. [`glob`] has the patterns
-//! that requests may contain.
+//! - [`RequestParser`] finds the arguments of the next command without copying them. A command is a
+//!   list of [`Span`]s into the read buffer, so parsing a pipeline does not allocate per command.
+//! - [`Writer`] appends replies to a byte vector in the protocol version that the connection chose
+//!   with `HELLO`. It encodes maps, sets, nulls and doubles for either version, so one handler
+//!   serves both.
+//! - [`Reply`] parses replies, for clients such as `cluster-cli` and the tests.
+//! - [`glob`] matches the patterns that requests may contain.
 //!
-//! Invariants: nothing here reads a socket, a clock or a global; no input makes the parser
-//! panic, or reserve memory that the client has not yet earned by sending bytes.
+//! Invariants: this crate uses no sockets, clocks or global state. No input makes a parser panic,
+//! or allocate for data that has not arrived yet.
+//!
+//! # Examples
+//!
+//! ```
+//! use quoris_resp::{Protocol, Reply, Writer};
+//!
+//! let mut out = Vec::new();
+//! Writer::new(&mut out, Protocol::Resp2).bulk(b"hi");
+//! assert_eq!(out, b"$2\r\nhi\r\n");
+//! assert_eq!(Reply::parse(&out), Ok(Some((Reply::Bulk(b"hi".to_vec()), 8))));
+//! ```
 //!
 //! Protocol: <https://redis.io/docs/latest/develop/reference/protocol-spec/>.
 #![no_std]

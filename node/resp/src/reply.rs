@@ -1,13 +1,13 @@
-//! The client's side: reads replies, in either version of the protocol.
+//! Client-side parsing of RESP2 and RESP3 replies.
 //!
 //! ```text
 //! +OK  -ERR …  :1  $3 abc  *2 …  $-1  *-1                      RESP2
 //! _  ,1.5  #t  (123…  !9 ERR …  =7 txt:abc  %1 …  ~2 …  >3 …  |1 …   and RESP3's additions
 //! ```
 //!
-//! [`ReplyScanner`] finds where a reply ends and looks at each of its parts once, however many
-//! pieces it arrives in; [`Reply::parse`] then builds the value. Neither reserves memory for
-//! elements that have not arrived, nor follows nesting beyond [`DEPTH_MAX`].
+//! [`ReplyScanner`] incrementally finds the end of a reply, visiting each frame once however the
+//! bytes arrive. [`Reply::parse`] then builds the value. Neither allocates for elements that have
+//! not arrived, nor follows nesting beyond [`DEPTH_MAX`].
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -54,7 +54,7 @@ pub enum Reply {
     Attributed(Vec<(Reply, Reply)>, Box<Reply>),
 }
 
-/// Bytes that are no reply.
+/// A malformed reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyError {
     /// A reply cannot begin with this byte.
@@ -80,12 +80,11 @@ impl fmt::Display for ReplyError {
 impl core::error::Error for ReplyError {}
 
 impl Reply {
-    /// Parses the reply at the start of `buffer`: the reply and its length in bytes, or `None` if
-    /// it is not complete. To read a reply that arrives in many pieces, ask a [`ReplyScanner`]
-    /// first.
+    /// Parses the reply at the start of `buffer`. Returns it with its length in bytes, or `None` if
+    /// it is incomplete. For a reply that arrives in many reads, use a [`ReplyScanner`] first.
     ///
     /// # Errors
-    /// [`ReplyError`]: the other side does not speak the protocol.
+    /// Returns [`ReplyError`] if the bytes are not valid RESP.
     pub fn parse(buffer: &[u8]) -> Result<Option<(Reply, usize)>, ReplyError> {
         let Some(length) = ReplyScanner::default().scan(buffer)? else { return Ok(None) };
         let mut rest = &buffer[..length];
@@ -111,7 +110,7 @@ impl Reply {
         }
     }
 
-    /// The same as text, if it is UTF-8.
+    /// Like [`Reply::as_bytes`], if the bytes are UTF-8.
     pub fn as_str(&self) -> Option<&str> {
         core::str::from_utf8(self.as_bytes()?).ok()
     }
@@ -132,27 +131,26 @@ impl Reply {
         }
     }
 
-    /// True for null.
     pub fn is_null(&self) -> bool {
         matches!(self, Reply::Null)
     }
 }
 
-/// Finds the end of a reply that arrives in pieces; one per connection.
+/// Incrementally finds the end of a reply. Use one per connection.
 #[derive(Debug, Default)]
 pub struct ReplyScanner {
     /// How far the reply was scanned, in bytes.
     position: usize,
-    /// For each aggregate that is open, how many replies are missing in it.
+    /// For each open aggregate, the number of elements still expected.
     missing: Vec<u64>,
 }
 
 impl ReplyScanner {
-    /// Looks for the end of the reply at the start of `buffer`: its length in bytes, or `None` if
-    /// it is not all there; then call again with the same bytes and more behind them.
+    /// Returns the length in bytes of the reply at the start of `buffer`. Returns `None` if it is
+    /// incomplete; call again with the same bytes plus more.
     ///
     /// # Errors
-    /// [`ReplyError`]: the other side does not speak the protocol.
+    /// Returns [`ReplyError`] if the bytes are not valid RESP.
     pub fn scan(&mut self, buffer: &[u8]) -> Result<Option<usize>, ReplyError> {
         loop {
             let Some((part, length)) = Part::read(&buffer[self.position..])? else {
@@ -185,7 +183,7 @@ impl ReplyScanner {
 
 /// A reply without its children.
 enum Part<'a> {
-    /// The type byte and the text of the line behind it.
+    /// The type byte and the rest of the line.
     Line(u8, &'a [u8]),
     /// The type byte and the counted bytes.
     Bulk(u8, &'a [u8]),
@@ -195,7 +193,8 @@ enum Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// Reads the part at the start of `buffer`, and its length; `None` if it is not all there.
+    /// Reads the frame at the start of `buffer`, with its length. Returns `None` if it is
+    /// incomplete.
     fn read(buffer: &'a [u8]) -> Result<Option<(Part<'a>, usize)>, ReplyError> {
         let Some((&kind, rest)) = buffer.split_first() else { return Ok(None) };
         if !b"+-:$*_,#(!=%~>|".contains(&kind) {
@@ -237,7 +236,7 @@ impl<'a> Part<'a> {
     fn children(&self) -> u64 {
         match *self {
             Part::Aggregate(b'%', pairs) => pairs * 2,
-            // What the attributes belong to follows them.
+            // The attributed reply follows the attributes.
             Part::Aggregate(b'|', pairs) => pairs * 2 + 1,
             Part::Aggregate(_, count) => count,
             _ => 0,
@@ -255,7 +254,7 @@ fn count(kind: u8, line: &[u8]) -> Result<Option<u64>, ReplyError> {
     }
 }
 
-/// Builds the reply at the start of `rest`, which holds all of it, and moves `rest` behind it.
+/// Builds the complete reply at the start of `rest`, and advances `rest` past it.
 fn build(rest: &mut &[u8]) -> Result<Reply, ReplyError> {
     let (part, length) = Part::read(rest)?.expect("the scanner saw the whole reply");
     *rest = &rest[length..];

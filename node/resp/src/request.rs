@@ -1,12 +1,12 @@
-//! Finds commands in the bytes that a client sent.
+//! Parses client requests.
 //!
 //! ```text
 //! *2\r\n $3\r\n GET\r\n $1\r\n a\r\n     a multibulk request: a count, then length-prefixed arguments
-//! GET a\r\n                              an inline request: words as a person types them
+//! GET a\r\n                              an inline request: space-separated arguments
 //! ```
 //!
-//! A request may arrive in any number of pieces. The parser keeps how far it came, so that the
-//! pieces of a request with a million arguments are each looked at once.
+//! A request may arrive in any number of reads. The parser keeps its position, so each argument is
+//! examined once.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -31,11 +31,11 @@ impl Span {
     }
 }
 
-/// What a connection that has yet to authenticate may send at most.
+/// Request limits before authentication.
 const UNAUTHENTICATED_ARGUMENTS_MAX: i64 = 10;
 const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16 * 1024;
 
-/// What a client may send before it is cut off.
+/// Size limits on requests. Exceeding one is a protocol error.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// `proto-max-bulk-len`: the longest argument, in bytes.
@@ -44,7 +44,7 @@ pub struct Limits {
     pub arguments_max: u32,
     /// The longest inline request or length line, in bytes (Redis: 64 KiB).
     pub line_bytes_max: u32,
-    /// A connection that has yet to authenticate may send 10 arguments of 16 KiB at most.
+    /// If false, a request may have at most 10 arguments of 16 KiB each.
     pub authenticated: bool,
 }
 
@@ -59,7 +59,7 @@ impl Default for Limits {
     }
 }
 
-/// A request that breaks the protocol. The connection gets the text and is closed.
+/// A malformed request. The server sends the error and closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
     /// The `*` line is longer than the line limit.
@@ -136,16 +136,16 @@ pub enum Parsed {
         /// Length of the request in bytes.
         consumed: usize,
     },
-    /// The request goes on beyond the buffer. Call again with the same start and more bytes.
+    /// The request is incomplete. Call again with the same start and more bytes.
     Incomplete,
 }
 
-/// Finds requests one by one; one per connection, because a request may end in a later read.
+/// An incremental request parser. Use one per connection, because a request may span reads.
 #[derive(Debug, Default)]
 pub struct RequestParser {
-    /// Arguments of the begun request that are still to come; `None` between requests.
+    /// Arguments still expected in the current request; `None` between requests.
     missing: Option<u32>,
-    /// How far the begun request was parsed, relative to its first byte.
+    /// Parse position relative to the start of the current request.
     position: usize,
 }
 
@@ -157,9 +157,9 @@ impl RequestParser {
 
     /// Looks for one request at the start of `buffer`.
     ///
-    /// `spans` receives the arguments; it must not be touched between an `Incomplete` answer and the
-    /// next call, which has to pass the same bytes again with more behind them. `words` receives
-    /// the unquoted bytes of an inline request.
+    /// `spans` receives the arguments. After `Incomplete`, the caller must leave `spans` unchanged
+    /// and pass the same bytes again, followed by more. `words` receives the unquoted bytes of an
+    /// inline request.
     ///
     /// # Errors
     /// [`ProtocolError`], after which the connection has to be closed.
@@ -216,7 +216,7 @@ impl RequestParser {
     }
 }
 
-/// Reads `*<count>\r\n` at the start of `buffer`: the count and the offset behind the line.
+/// Reads `*<count>\r\n` at the start of `buffer`. Returns the count and the offset after the line.
 #[inline]
 fn count_line(buffer: &[u8], limits: &Limits) -> Result<Option<(u32, usize)>, ProtocolError> {
     let (count, length) = match short_number(&buffer[1..]) {
@@ -238,7 +238,7 @@ fn count_line(buffer: &[u8], limits: &Limits) -> Result<Option<(u32, usize)>, Pr
     Ok(Some((count.max(0) as u32, 1 + length)))
 }
 
-/// Reads `$<length>\r\n` at `at`: the length and the offset behind the line.
+/// Reads `$<length>\r\n` at `at`. Returns the length and the offset after the line.
 #[inline]
 fn length_line(
     buffer: &[u8],
@@ -253,7 +253,7 @@ fn length_line(
         _ if first == b'\r' && !digits.is_empty() => {
             return Err(ProtocolError::ExpectedBulk(first));
         }
-        // Like Redis, judge the first byte only when the line is there.
+        // Like Redis, check the first byte only once the line is complete.
         _ => match number_line(digits, limits) {
             NumberLine::Unfinished => return Ok(None),
             NumberLine::TooLong => return Err(ProtocolError::LongLengthLine),
@@ -299,14 +299,14 @@ fn short_number(line: &[u8]) -> Option<(u32, usize)> {
     None
 }
 
-/// What the slow path makes of a line that should hold a number.
+/// The result of parsing a length line on the slow path.
 enum NumberLine {
     Unfinished,
     TooLong,
     Ended { number: Option<i64>, length: usize },
 }
 
-/// Reads a line up to its carriage return; like Redis, it skips the byte behind that unseen.
+/// Reads a line up to its carriage return. Like Redis, skips the next byte without checking it.
 #[cold]
 fn number_line(line: &[u8], limits: &Limits) -> NumberLine {
     // The limit counts the byte before the number. A line is too long as soon as its bytes say so,

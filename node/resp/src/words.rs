@@ -1,17 +1,18 @@
-//! Splits a line into words as `redis-cli` and inline requests do (Redis's `sdssplitargs`).
+//! Splits a line into arguments as `redis-cli` and inline requests do (Redis's `sdssplitargs`).
 
 use alloc::vec::Vec;
 
 use crate::number::hex_digit;
 use crate::request::{ProtocolError, Span};
 
-/// Appends the unquoted words of `line` to `words` and their places to `spans`.
+/// Appends the unquoted arguments of `line` to `words`, and their positions to `spans`.
 ///
 /// Double quotes understand `\xHH \n \r \t \b \a \\ \"`; single quotes only `\'`. A closing quote has to
 /// be followed by a blank or the end.
 ///
 /// # Errors
-/// [`ProtocolError::UnbalancedQuotes`].
+/// Returns [`ProtocolError::UnbalancedQuotes`] if a quote is not closed or is followed by other
+/// text.
 pub fn split(line: &[u8], spans: &mut Vec<Span>, words: &mut Vec<u8>) -> Result<(), ProtocolError> {
     let mut rest = line;
     loop {

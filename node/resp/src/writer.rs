@@ -24,7 +24,8 @@ pub struct Writer<'a> {
     is_truncated: bool,
 }
 
-/// An aggregate whose length is not known yet; to be given to [`Writer::close_array`] or a sibling.
+/// An aggregate whose length is not known yet. Pass it to [`Writer::close_array`],
+/// [`Writer::close_map`] or [`Writer::close_set`].
 #[derive(Clone, Copy, Debug)]
 #[must_use = "an aggregate that is never closed leaves the reply without its header"]
 pub struct Deferred {
@@ -86,7 +87,7 @@ impl<'a> Writer<'a> {
         self.protocol
     }
 
-    /// Speaks another version from here on, as `HELLO` does before it answers.
+    /// Switches the protocol version for the following replies, as `HELLO` does.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
@@ -96,7 +97,7 @@ impl<'a> Writer<'a> {
         self.protocol == Protocol::Resp3
     }
 
-    /// How many bytes the underlying vector holds: a mark for [`Writer::rewind`].
+    /// Returns the current output length, for [`Writer::rewind`].
     pub fn mark(&self) -> usize {
         self.out.len()
     }
@@ -106,7 +107,8 @@ impl<'a> Writer<'a> {
         &self.out[mark..]
     }
 
-    /// Forgets everything written since `mark`: a reply that failed half way becomes an error.
+    /// Discards everything written since `mark`, so that a partial reply can be replaced by an
+    /// error.
     pub fn rewind(&mut self, mark: usize) {
         self.out.truncate(mark);
         self.is_truncated = false;
@@ -245,7 +247,7 @@ impl<'a> Writer<'a> {
         self.header(if self.is_resp3() { b'>' } else { b'*' }, len as i64);
     }
 
-    /// Begins an aggregate whose length its elements will tell.
+    /// Starts an aggregate whose header is inserted when it is closed.
     pub fn open(&mut self) -> Deferred {
         Deferred { at: self.out.len() }
     }

@@ -1,4 +1,5 @@
-//! What functions of the host have in common, and those of `redis.*` that need no commands.
+//! Argument helpers for host functions, and the parts of the `redis.*` API that do not execute
+//! commands.
 
 use std::rc::Rc;
 
@@ -10,8 +11,9 @@ use quoris_resp::Protocol;
 use crate::meter::{Meter, STEPS_MAX};
 use crate::{number, values};
 
-/// What a function of the host returns: true and its results, or false and a text that the prelude
-/// raises. An error of Rust's own would reach scripts as an object that Redis has not.
+/// The return values of a host function: `true` and a result, or `false` and an error that
+/// [`crate::guard`] raises. A Rust error would reach the script as a userdata object, which never
+/// happens in Redis.
 pub(crate) struct Answer(bool, Value);
 
 impl Answer {
@@ -29,7 +31,7 @@ impl IntoLuaMulti for Answer {
     }
 }
 
-/// `bad argument #1 to 'f' (…)`.
+/// Formats Lua's standard `bad argument #1 to 'f' (…)` message. `position` is 1-based.
 pub(crate) fn complaint(place: usize, function: &str, what: &str) -> String {
     format!("bad argument #{place} to '{function}' ({what})")
 }
@@ -43,7 +45,7 @@ fn expected(args: &MultiValue, at: usize, function: &str, kind: &str) -> String 
     complaint(at + 1, function, &format!("{kind} expected, got {got}"))
 }
 
-/// Argument `at` as a number, or as a string that is one.
+/// Returns argument `index` (0-based) as a number. Numeric strings are converted.
 pub(crate) fn number(
     args: &MultiValue,
     at: usize,
@@ -60,7 +62,7 @@ pub(crate) fn number(
     found.ok_or_else(|| expected(args, at, function, "number"))
 }
 
-/// The same, without its fraction.
+/// Like [`number()`], but truncates the fraction.
 pub(crate) fn integer(
     args: &MultiValue,
     at: usize,
@@ -69,7 +71,7 @@ pub(crate) fn integer(
     number(args, at, function).map(|number| number as i64)
 }
 
-/// Argument `at` as a string, or as a number's text.
+/// Returns argument `index` (0-based) as bytes. Numbers are converted to strings.
 pub(crate) fn text(
     args: &MultiValue,
     at: usize,
@@ -78,7 +80,7 @@ pub(crate) fn text(
     args.get(at).and_then(bytes_of).ok_or_else(|| expected(args, at, function, "string"))
 }
 
-/// A string, or the text of a number.
+/// Returns the bytes of a string or the string form of a number, or `None` for other types.
 pub(crate) fn bytes_of(value: &Value) -> Option<Vec<u8>> {
     match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),
@@ -88,12 +90,12 @@ pub(crate) fn bytes_of(value: &Value) -> Option<Vec<u8>> {
     }
 }
 
-/// Redis's version as one number, a byte for each of its parts.
+/// Returns `REDIS_VERSION_NUM`: the Redis version with one byte per component.
 fn version_number() -> u32 {
     REDIS_VERSION.split('.').fold(0, |number, part| number << 8 | part.parse().unwrap_or(0))
 }
 
-/// Constants of `redis.*`.
+/// Returns a table with the `redis.*` constants.
 fn constants(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     for (name, value) in [
@@ -116,15 +118,15 @@ fn constants(lua: &Lua) -> Result<Table> {
 
 type Checked = fn(&Meter, &MultiValue) -> core::result::Result<Plain, String>;
 
-/// What such a function returns.
+/// The result of an [`ApiFn`].
 enum Plain {
     Nothing,
     Truth(bool),
     Text(Vec<u8>),
 }
 
-/// The constants of `redis.*`, and its functions that call no command. Their complaints have no
-/// place in front, so they are the tables that errors of commands are.
+/// Returns a table with the `redis.*` constants and the functions that do not execute commands.
+/// Their errors are error tables, like those of commands, so they get no source location prefix.
 pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = constants(lua)?;
     let functions: [(&str, Checked); 7] = [
@@ -155,7 +157,7 @@ pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     Ok(table)
 }
 
-/// `os.clock`: seconds at a pace of fifty million instructions each, the same on every replica.
+/// Returns the `os` table. Its `clock` is deterministic: one second per 50 million steps.
 pub(crate) fn clock(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     let meter = meter.clone();
@@ -196,7 +198,8 @@ fn log(args: &MultiValue) -> core::result::Result<Plain, String> {
     Ok(Plain::Nothing)
 }
 
-/// Entries reach every replica whole, so there is nothing to choose.
+/// `redis.set_repl`: validates the flags and ignores them, because every replica executes the whole
+/// script.
 fn set_repl(args: &MultiValue) -> core::result::Result<Plain, String> {
     if args.len() != 1 {
         return Err("redis.set_repl() requires one argument.".into());

@@ -1,10 +1,10 @@
-//! Reads in a compiled script whether it sets a global.
+//! Inspects the bytecode of a compiled script to find out whether it assigns a global.
 //!
-//! The globals that scripts see are a sealed table, empty but for a metatable that finds what is
-//! behind it. A script whose code has no instruction that sets a global cannot notice if it has what
-//! is behind instead, and saves a look-up with every global.
+//! Scripts normally see the globals through an empty read-only proxy table, whose metatable
+//! forwards reads. A script without a `SETGLOBAL` instruction cannot tell the proxy from the real
+//! table. It is given the real one, which saves a lookup on every global access.
 //!
-//! What is read is a dump of Lua 5.1, made on this machine, of which the beginning tells the sizes:
+//! The input is a Lua 5.1 dump produced on this machine. Its header gives the field sizes:
 //!
 //! ```text
 //! header    1b 4c 75 61 51 00 01 04 08 04 08 00
@@ -12,14 +12,14 @@
 //! source    length in 8 bytes, bytes; lists begin with their length in 4 bytes
 //! ```
 //!
-//! Anything that looks otherwise counts as setting globals.
+//! A dump with any other layout is conservatively treated as assigning globals.
 
 const HEADER: [u8; 12] = [0x1b, b'L', b'u', b'a', 0x51, 0, 1, 4, 8, 4, 8, 0];
-/// The number of the instruction, in the lowest six bits.
+/// The `SETGLOBAL` opcode. The opcode is the lowest six bits of an instruction.
 const SETS_GLOBAL: u8 = 7;
 const INSTRUCTION_MASK: u8 = 0x3f;
 
-/// Whether a dumped function, or one inside it, sets a global.
+/// Returns whether the dumped function, or a function nested in it, assigns a global.
 pub(crate) fn sets_globals(dump: &[u8]) -> bool {
     let Some(code) = dump.strip_prefix(&HEADER) else { return true };
     Reader(code).function().unwrap_or(true)
@@ -103,7 +103,7 @@ mod tests {
             ("return function() return function() _G = 1 end end", true),
             ("local function f() local x = function() return 1 end y = x end", true),
         ] {
-            let function = lua.load(script).into_function().expect("it compiles");
+            let function = lua.load(script).into_function().expect("script compiles");
             assert_eq!(sets_globals(&function.dump(true)), expected, "{script}");
             assert_eq!(sets_globals(&function.dump(false)), expected, "{script}");
         }
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn what_is_no_such_dump_counts_as_setting_globals() {
-        let dump = Lua::new().load("return 1").into_function().expect("it compiles").dump(true);
+        let dump = Lua::new().load("return 1").into_function().expect("script compiles").dump(true);
         assert!(!sets_globals(&dump));
         for len in 0..dump.len() {
             assert!(sets_globals(&dump[..len]), "{len}");

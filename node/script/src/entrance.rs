@@ -1,18 +1,19 @@
-//! The way into a script.
+//! Invokes a compiled script or a library function.
 //!
-//! A short script is over in less time than a binding takes to prepare a call. So scripts are
-//! entered on Lua's own stack, by one protected call of [`begin`], which makes `KEYS` and `ARGV` and
-//! calls the script; what it needs for that it has as upvalues, and other things are found in Lua's
-//! registry by number.
+//! For a short script, setting up a call through `mlua` takes longer than the script itself.
+//! Scripts are therefore invoked with the raw Lua C API, by one protected call of [`trampoline`],
+//! which builds `KEYS` and `ARGV` and calls the script. The values that it needs are its upvalues
+//! or are stored in the Lua registry under integer keys.
 //!
 //! ```text
-//! Entrance::run ──► lua_pcall ──► begin ──► the script, or the prelude's `call` for a function
-//!              ◄── true and a value, false and an error, or the error that `trap` has made
+//! Invoker::run ──► lua_pcall ──► trampoline ──► the script, or the prelude's `call` for a function
+//!              ◄── true and a value, false and an error, or the error built by `trap`
 //! ```
 //!
-//! As in [`crate::gate`], nothing that has a destructor lives in a frame that Lua's errors cross.
+//! As in [`crate::redis_call`], no value with a destructor may live in a frame that a Lua error can
+//! jump across.
 
-#![expect(unsafe_code, reason = "a script is called on Lua's own stack")]
+#![expect(unsafe_code, reason = "scripts are invoked through the raw Lua C API")]
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -26,17 +27,18 @@ use crate::gate::{Visit, push_words, set_limit};
 use crate::meter::PERIOD;
 use crate::values::push_string;
 
-/// Up to which size a string that a script returns is copied instead of being bound.
+/// A returned string up to this size is copied out of Lua instead of being wrapped in an `mlua`
+/// handle.
 const COPIED_BYTES_MAX: usize = 4096;
 
-/// A value in Lua's registry.
+/// A reference to a value in the Lua registry, as returned by `luaL_ref`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Anchor(c_int);
 
 impl Anchor {
-    /// The function that is kept, as the binding has functions.
+    /// Returns the referenced function as an `mlua` handle.
     pub(crate) fn function(self, lua: &Lua) -> Result<Function> {
-        // SAFETY: there is room for a value.
+        // SAFETY: `exec_raw` provides stack space for the one value that is pushed.
         unsafe {
             lua.exec_raw((), |state| {
                 ffi::lua_rawgeti(state, ffi::LUA_REGISTRYINDEX, self.0.into());
@@ -45,61 +47,61 @@ impl Anchor {
     }
 }
 
-/// The entrance of one interpreter.
+/// Invokes scripts in one interpreter.
 pub(crate) struct Entrance {
     state: *mut lua_State,
     begin: Anchor,
     trap: Anchor,
     prepare: Anchor,
     globals: Anchor,
+    /// The strings `KEYS` and `ARGV`.
     names: [Anchor; 2],
-    /// Takes a result to where the binding finds it.
+    /// A registry slot used to pass a result from the raw stack to `mlua`.
     parcel: Anchor,
-    /// Whether the prelude has been told that scripts write; unknown at first.
+    /// The last `writes` flag passed to the prelude's `prepare`, or `None` if its state is unknown.
     writes: Cell<Option<bool>>,
 }
 
-/// What is to be called, and with what.
+/// A script or function to call, with its arguments.
 pub(crate) struct Called<'a> {
-    /// A script, or a library.
+    /// The compiled script or library.
     pub program: Anchor,
-    /// The function of the library.
+    /// The function to call if `program` is a library.
     pub name: Option<&'a str>,
-    /// Its keys and arguments.
     pub parameters: Parameters<'a>,
-    /// Whether it may write.
+    /// Whether the script may write.
     pub writes: bool,
 }
 
-/// A call, as [`begin`] sees it. Has no destructor.
+/// The argument of [`trampoline`]. It must not have a destructor.
 struct Entering<'a> {
     called: &'a Called<'a>,
     visit: *mut Visit<'static, 'static>,
-    /// How many bytes more than there are it may hold.
+    /// How many bytes the script may allocate on top of the current usage.
     allowed: usize,
-    /// Whether the prelude has to be prepared.
+    /// Whether the prelude's `prepare` must be called first.
     prepares: bool,
 }
 
-/// How a call ended.
+/// The result of an invocation.
 pub(crate) enum Left {
-    /// With a short string.
+    /// The script returned a string of at most [`COPIED_BYTES_MAX`] bytes.
     Text(Vec<u8>),
-    /// With another value.
+    /// The script returned any other value.
     Value(Value),
-    /// With an error, a table in all cases that the prelude knows of.
+    /// The script raised an error. Errors that the prelude handled are tables.
     Error(Value),
 }
 
 impl Entrance {
-    /// The entrance that the prelude has described.
+    /// Creates the invoker from the table of entry points that the prelude returns.
     pub(crate) fn new(lua: &Lua, prelude: &Table) -> Result<Self> {
         let functions: (Function, Function, Function) =
             (prelude.raw_get("trap")?, prelude.raw_get("prepare")?, prelude.raw_get("call")?);
         let globals: Table = prelude.raw_get("globals")?;
         let (mut state, mut anchors) = (ptr::null_mut(), [0; 7]);
-        // SAFETY: the stack holds the four arguments and has room for more; each value that is
-        // pushed becomes an upvalue of `begin` or is anchored.
+        // SAFETY: the stack holds the four arguments and has space for the pushes. Each value
+        // becomes an upvalue of `trampoline` or is stored in the registry.
         unsafe {
             lua.exec_raw::<()>((functions.0, functions.1, functions.2, globals), |lua_state| {
                 state = lua_state;
@@ -121,7 +123,8 @@ impl Entrance {
         Ok(Entrance { state, begin, trap, prepare, globals, names, parcel, writes })
     }
 
-    /// Keeps a function; `sees_globals` if it need not look at these through the sealed table.
+    /// Stores `function` in the registry. With `bypass_proxy`, its environment becomes the real
+    /// globals table instead of the read-only proxy.
     pub(crate) fn anchor(
         &self,
         lua: &Lua,
@@ -129,7 +132,7 @@ impl Entrance {
         sees_globals: bool,
     ) -> Result<Anchor> {
         let (mut anchor, globals) = (0, self.globals.0);
-        // SAFETY: the stack holds the function and has room for one more value.
+        // SAFETY: the stack holds the function and has space for one more value.
         unsafe {
             lua.exec_raw::<()>(function, |state| {
                 if sees_globals {
@@ -142,24 +145,26 @@ impl Entrance {
         Ok(Anchor(anchor))
     }
 
-    /// Counts instructions from the beginning of a period again.
+    /// Resets the instruction counter of the hook to a full period.
     pub(crate) fn restart_count(&self) {
-        // SAFETY: the state lives as long as this.
+        // SAFETY: the Lua state lives as long as `self`.
         unsafe { restart_count(self.state) }
     }
 
-    /// Lets go of a value.
+    /// Removes a value from the registry.
     pub(crate) fn release(&self, anchor: Anchor) {
-        // SAFETY: the state lives as long as this; setting what is there already takes no memory.
+        // SAFETY: the Lua state lives as long as `self`. Overwriting an existing registry slot does
+        // not allocate.
         unsafe { ffi::luaL_unref(self.state, ffi::LUA_REGISTRYINDEX, anchor.0) }
     }
 
-    /// Something else has used the prelude meanwhile.
+    /// Forces the next invocation to call `prepare`, because other code has changed the prelude's
+    /// state.
     pub(crate) fn unsettle(&self) {
         self.writes.set(None);
     }
 
-    /// Calls a script, which may hold `allowed` bytes more than there are.
+    /// Calls a script, which may allocate `allowed_bytes` on top of the current usage.
     pub(crate) fn run(
         &self,
         lua: &Lua,
@@ -170,9 +175,9 @@ impl Entrance {
         let prepares = self.writes.replace(Some(called.writes)) != Some(called.writes);
         let mut entering = Entering { called, visit, allowed, prepares };
         let state = self.state;
-        // SAFETY: the state lives as long as this, and nothing of Lua's runs, so its stack is nearly
-        // empty and has room for what is pushed. Nothing in here but the protected call can fail,
-        // and `entering` outlives that.
+        // SAFETY: the Lua state lives as long as `self`. No Lua code is running, so the stack is
+        // nearly empty and has space for the pushes. Only the protected call can fail, and `args`
+        // outlives it.
         unsafe {
             let top = ffi::lua_gettop(state);
             self.push(self.trap);
@@ -190,9 +195,9 @@ impl Entrance {
         }
     }
 
-    /// Has the prelude forget what it knows of the script that has ended.
+    /// Resets the prelude's per-script state (the object numbers of `tostring`) after a script.
     pub(crate) fn tidy(&self) {
-        // SAFETY: as in `run`. The prelude's function only sets variables, so it cannot fail.
+        // SAFETY: as in `run`. `prepare` only assigns variables, so it cannot fail.
         unsafe {
             let top = ffi::lua_gettop(self.state);
             self.push(self.prepare);
@@ -202,13 +207,14 @@ impl Entrance {
         }
     }
 
-    /// Takes `KEYS` and `ARGV` out of the globals.
+    /// Removes `KEYS` and `ARGV` from the globals.
     ///
     /// # Safety
-    /// The state is valid and there is room on its stack.
+    /// The state must be valid and have space for three more stack values.
     unsafe fn clear_words(&self) {
-        // SAFETY: as the caller promises. Fields that there are can be set without memory; those
-        // that are not there, because memory ran out before, are set while there is no limit.
+        // SAFETY: the caller guarantees stack space. Setting an existing field does not allocate. A
+        // field that is missing after an earlier allocation failure is set while no memory limit is
+        // in effect.
         unsafe {
             self.push(self.globals);
             for name in self.names {
@@ -220,13 +226,14 @@ impl Entrance {
         }
     }
 
-    /// What is on top of the stack.
+    /// Converts the value on top of the stack into a result.
     ///
     /// # Safety
-    /// The state is valid, there is a value, and there is room for one more.
+    /// The state must be valid, and its stack must hold a value and have space for one more.
     unsafe fn left(&self, lua: &Lua, is_fine: bool) -> Result<Left> {
         let state = self.state;
-        // SAFETY: as the caller promises; a string stays where it is while it is on the stack.
+        // SAFETY: the caller guarantees a value on top. A string's buffer stays valid while the
+        // string is on the stack.
         unsafe {
             let value = match ffi::lua_type(state, -1) {
                 ffi::LUA_TNIL => Value::Nil,
@@ -247,14 +254,14 @@ impl Entrance {
         }
     }
 
-    /// What is on top of the stack, as the binding has values.
+    /// Returns the value on top of the stack as an `mlua` handle, and replaces it with nil.
     ///
     /// # Safety
-    /// As for `left`.
+    /// Same as for `read_result`.
     unsafe fn bound(&self, lua: &Lua) -> Result<Value> {
         let parcel = ffi::lua_Integer::from(self.parcel.0);
-        // SAFETY: as the caller promises; what is in the registry under this number is there
-        // already, so that setting it takes no memory.
+        // SAFETY: the caller guarantees a value on top. The registry slot already exists, so
+        // setting it does not allocate.
         unsafe {
             ffi::lua_rawseti(self.state, ffi::LUA_REGISTRYINDEX, parcel);
             let value = lua.exec_raw::<Value>((), |state| {
@@ -262,43 +269,44 @@ impl Entrance {
             });
             ffi::lua_pushboolean(self.state, 0);
             ffi::lua_rawseti(self.state, ffi::LUA_REGISTRYINDEX, parcel);
-            // What was on top has been taken away.
+            // `lua_rawseti` popped the value, so restore the stack height.
             ffi::lua_pushnil(self.state);
             value
         }
     }
 
     /// # Safety
-    /// The state is valid and there is room on its stack.
+    /// The state must be valid and have space for one more stack value.
     unsafe fn push(&self, anchor: Anchor) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller guarantees a valid state and stack space.
         unsafe { ffi::lua_rawgeti(self.state, ffi::LUA_REGISTRYINDEX, anchor.0.into()) };
     }
 }
 
 /// # Safety
-/// The state is valid.
+/// `state` must be a valid Lua state.
 unsafe fn restart_count(state: *mut lua_State) {
-    // SAFETY: as the caller promises; the hook stays the one that it is.
+    // SAFETY: the caller guarantees a valid state. The same hook function is installed again.
     unsafe {
         let hook = ffi::lua_gethook(state);
         ffi::lua_sethook(state, hook, ffi::LUA_MASKCOUNT, PERIOD as c_int);
     }
 }
 
-/// Places of the upvalues.
+/// Upvalue indices of [`trampoline`].
 const PREPARE: c_int = 1;
 const CALL: c_int = 2;
 const GLOBALS: c_int = 3;
 const KEYS: c_int = 4;
 const VALUES: c_int = 5;
 
-/// Calls a script with its keys and arguments: true and what it returns, or false and an error.
+/// Calls a script with its keys and arguments. Returns `true` and the script's result, or `false`
+/// and an error.
 ///
-/// No value with a destructor lives in here, since errors jump across this frame.
+/// No value with a destructor may live in this frame, because Lua errors jump across it.
 unsafe extern "C-unwind" fn begin(state: *mut lua_State) -> c_int {
-    // SAFETY: only `run` calls this, with the address of what it keeps until this has ended; the
-    // upvalues are those that `new` has made.
+    // SAFETY: only `Invoker::run` calls this, with a pointer to arguments that outlive the call.
+    // The upvalues were set by `Invoker::new`.
     unsafe {
         let entering = &*ffi::lua_touserdata(state, 1).cast::<Entering<'static>>();
         let called = entering.called;
@@ -306,8 +314,9 @@ unsafe extern "C-unwind" fn begin(state: *mut lua_State) -> c_int {
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(PREPARE));
             ffi::lua_pushboolean(state, c_int::from(called.writes));
             ffi::lua_call(state, 1, 0);
-            // Whether that was needed depends on what ran before, which the script must not notice:
-            // it would end at another instruction than on other replicas.
+            // Whether `prepare` runs depends on earlier scripts, so its instructions must not
+            // count. Otherwise the script would exhaust its budget at a different instruction than
+            // on other replicas.
             restart_count(state);
         }
         let Some(name) = called.name else {
@@ -336,12 +345,12 @@ unsafe extern "C-unwind" fn begin(state: *mut lua_State) -> c_int {
     }
 }
 
-/// From here on the script pays for memory.
+/// Enables the memory limit for the script.
 ///
 /// # Safety
-/// The visit is alive, and nobody else refers to it.
+/// `args.context` must be alive and not otherwise borrowed.
 unsafe fn limit(entering: &Entering<'_>) {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees exclusive access to a live context.
     let visit = unsafe { &mut *entering.visit };
     visit.limit = visit.lua.used_memory() + entering.allowed;
     set_limit(visit.lua, visit.limit);

@@ -1,4 +1,4 @@
-//! What a library has registered, as the prelude lists it.
+//! Converts the prelude's list of the functions that a library registered.
 
 use mlua::{LuaString, Result as LuaResult, Table, Value};
 use quoris_engine::scripting::{Registered, ScriptFlags};
@@ -11,7 +11,7 @@ const TOO_LONG: &str = "ERR FUNCTION LOAD timeout";
 const TOO_LARGE: &str = "ERR the library needs more memory than a script may have";
 const UNKNOWN: &str = "ERR unknown error";
 
-/// The functions, or what the library did wrong.
+/// Returns the registered functions, or the error message if the library failed to load.
 pub(crate) fn registered(
     outcome: &Outcome,
     memory_limit: usize,
@@ -49,7 +49,7 @@ fn one(function: &Table) -> LuaResult<Registered> {
     let mut flags = ScriptFlags::NONE;
     for flag in given.sequence_values::<LuaString>() {
         let flag = ScriptFlags::by_name(&flag?.as_bytes());
-        flags = flags.or(flag.expect("the prelude passes on known flags only"));
+        flags = flags.or(flag.expect("the prelude validates flags"));
     }
     let description = description.map(|text| text.as_bytes().to_vec());
     Ok(Registered { name: name.to_string_lossy(), description, flags })

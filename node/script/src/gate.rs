@@ -1,14 +1,15 @@
-//! The gate through which a script reaches the commands: `redis.call`, `redis.pcall` and
-//! `redis.acl_check_cmd`.
+//! `redis.call`, `redis.pcall` and `redis.acl_check_cmd`: the bridge from a script to the engine's
+//! commands.
 //!
-//! Short scripts spend most of their time here, so this works on Lua's own stack: arguments are
-//! copied from it once, to where the engine reads them, and replies are pushed onto it as they are.
+//! Short scripts spend most of their time here, so this module uses the raw Lua C API. Arguments
+//! are copied once from the Lua stack into the buffer that the engine reads, and replies are pushed
+//! directly onto the stack.
 //!
-//! An error of Lua's leaves the functions that it passes by a jump, over which no destructor runs.
-//! So whatever has one lives in functions that call nothing of Lua's that can fail, and a panic of
-//! the engine's is carried past Lua by hand.
+//! A Lua error unwinds with `longjmp`, which runs no destructors. Values with destructors therefore
+//! live only in functions that make no Lua call that can fail. A panic in the engine is caught, and
+//! resumed after Lua has returned.
 
-#![expect(unsafe_code, reason = "functions that Lua calls, and that push onto its stack")]
+#![expect(unsafe_code, reason = "implements Lua C functions that use the raw stack")]
 
 use std::any::Any;
 use std::cell::Cell;
@@ -30,46 +31,48 @@ use crate::values::{push_error, push_reply, push_string};
 const NO_ARGUMENT: &[u8] = b"ERR Please specify at least one argument for this redis lib call";
 const BAD_ARGUMENT: &[u8] = b"ERR Lua redis lib command arguments must be strings or integers";
 const NO_COMMAND: &[u8] = b"ERR Invalid command passed to redis.acl_check_cmd()";
-const NO_SCRIPT: &[u8] = b"ERR no script runs";
+const NO_SCRIPT: &[u8] = b"ERR no script is running";
 
-/// Names of the functions, and what they are to [`enter`].
+/// Each function's name and the `kind` upvalue that identifies it to [`dispatch`].
 const FUNCTIONS: [(&str, isize); 3] = [("call", CALL), ("pcall", PCALL), ("acl_check_cmd", CHECK)];
 const CALL: isize = 0;
 const PCALL: isize = 1;
 const CHECK: isize = 2;
 
-/// One per interpreter. The functions know it by its address.
+/// Connects the Lua functions of one interpreter to the running script. They hold a pointer to its
+/// `context` cell.
 pub(crate) struct Gate {
-    /// The run that is under way; null between runs.
+    /// The context of the running script, or null between scripts.
     visit: Box<Cell<*mut Visit<'static, 'static>>>,
-    /// Kept for the next run.
+    /// Reused from one script to the next.
     words: Cell<Words>,
 }
 
-/// The words of a call.
+/// The argument bytes of one command, and the span of each argument.
 type Words = (Vec<u8>, Vec<Span>);
 
-/// A run of a script, as its calls see it.
+/// The state that `redis.call` needs during one run of a script.
 pub(crate) struct Visit<'r, 'c> {
     pub lua: &'r Lua,
     meter: &'r Meter,
     recorder: &'r mut Recorder<'c>,
-    /// What the interpreter may hold, in bytes.
+    /// The interpreter's memory limit in bytes.
     pub limit: usize,
     words: Words,
-    /// What the engine panicked with.
+    /// A panic caught in the engine, to be resumed after the script is aborted.
     panic: Option<Box<dyn Any + Send>>,
 }
 
-/// What a call came to. Has no destructor.
+/// The outcome of a call from Lua. It must not have a destructor.
 #[derive(Clone, Copy)]
 enum Said {
-    /// The command's reply, which the recorder keeps.
+    /// The command's RESP reply, which the recorder owns.
     Reply(*const [u8]),
-    /// Whether the caller may do something.
+    /// The result of `redis.acl_check_cmd`.
     Permits(bool),
+    /// The call was rejected with this error message.
     Refused(&'static [u8]),
-    /// The script must not go on.
+    /// The script must be aborted.
     Ended,
 }
 
@@ -78,11 +81,11 @@ impl Gate {
         Gate { visit: Box::new(Cell::new(ptr::null_mut())), words: Cell::default() }
     }
 
-    /// Adds the functions to a table. They must not be called once the gate is gone.
+    /// Adds the three functions to `table`. They must not be called after the bridge is dropped.
     pub(crate) fn offer(&self, lua: &Lua, table: &Table) -> Result<()> {
         for (name, kind) in FUNCTIONS {
             let gate = ptr::from_ref(&*self.visit);
-            // SAFETY: what is pushed becomes the closure's upvalues, two values of two.
+            // SAFETY: the two pushed values become the closure's two upvalues.
             let function: Function = unsafe {
                 lua.exec_raw((), |state| {
                     ffi::lua_pushlightuserdata(state, gate.cast_mut().cast());
@@ -95,7 +98,8 @@ impl Gate {
         Ok(())
     }
 
-    /// Lets a script through, which may hold `allowed` bytes more than there are.
+    /// Runs a script with access to the commands. It may allocate `allowed_bytes` on top of the
+    /// current usage.
     pub(crate) fn run(
         &self,
         entrance: &Entrance,
@@ -109,7 +113,8 @@ impl Gate {
         self.visit.set(visit.cast());
         let left = entrance.run(lua, called, visit.cast(), allowed);
         self.visit.set(ptr::null_mut());
-        // SAFETY: it is alive until this function ends, and the script's end took back its address.
+        // SAFETY: the context lives until this function returns, and Lua's pointer to it has just
+        // been cleared.
         let visit = unsafe { &mut *visit };
         self.words.set(std::mem::take(&mut visit.words));
         if let Some(panic) = visit.panic.take() {
@@ -119,20 +124,21 @@ impl Gate {
     }
 }
 
-/// What the interpreter may hold, in bytes; anything if 0.
+/// Sets the interpreter's memory limit in bytes. Zero means unlimited.
 pub(crate) fn set_limit(lua: &Lua, bytes: usize) {
-    lua.set_memory_limit(bytes).expect("the interpreter was made with a counting allocator");
+    lua.set_memory_limit(bytes).expect("the interpreter uses a counting allocator");
 }
 
-/// Pushes a table of strings.
+/// Pushes an array of strings.
 ///
 /// # Safety
-/// As for [`push_error`].
+/// Same as for [`push_error`].
 pub(crate) unsafe fn push_words<'a>(
     state: *mut lua_State,
     words: impl ExactSizeIterator<Item = &'a [u8]>,
 ) {
-    // SAFETY: as the caller promises; there is room for a table and a string.
+    // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves space for a table
+    // and a string.
     unsafe {
         ffi::luaL_checkstack(state, 4, ptr::null());
         ffi::lua_createtable(state, words.len() as c_int, 0);
@@ -143,13 +149,13 @@ pub(crate) unsafe fn push_words<'a>(
     }
 }
 
-/// What the functions do.
+/// The Lua C function behind `redis.call`, `redis.pcall` and `redis.acl_check_cmd`.
 ///
-/// No value with a destructor lives in here, since errors jump across this frame.
+/// No value with a destructor may live in this frame, because Lua errors jump across it.
 unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with a valid state and the upvalues that `offer` has set. The visit,
-    // if there is one, is alive: `run` takes its address back before it ends. Replies stay where
-    // they are until the next call.
+    // SAFETY: Lua calls this with a valid state and the upvalues that `install` set. A non-null
+    // context is alive, because `run` clears the pointer before it returns. A reply stays valid
+    // until the next call.
     unsafe {
         let gate = ffi::lua_touserdata(state, ffi::lua_upvalueindex(1));
         let kind = ffi::lua_tointeger(state, ffi::lua_upvalueindex(2)) as isize;
@@ -158,13 +164,14 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
             push_error(state, NO_SCRIPT);
             ffi::lua_error(state);
         }
-        // Where memory decides something, it must not run out in the middle of a reply.
+        // In a dedicated interpreter the memory limit affects the result, so it is lifted while the
+        // reply is pushed and checked afterwards.
         let is_exact = (*visit).meter.is_exact;
         if is_exact {
             set_limit((*visit).lua, 0);
         }
         let said = ask(state, &mut *visit, kind);
-        // There may be as many arguments as the stack has room for, and the answer needs some.
+        // The arguments may fill the whole stack, and the result needs space.
         ffi::lua_settop(state, 0);
         let is_fine = match said {
             Said::Reply(reply) => push_reply(state, &mut &*reply),
@@ -193,15 +200,15 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Takes the words off the stack and lets the engine answer.
+/// Copies the arguments from the stack and executes the call in the engine.
 ///
 /// # Safety
-/// The state is valid, and the stack holds nothing but the arguments of a call.
+/// The state must be valid, and its stack must hold only the arguments of the call.
 unsafe fn ask(state: *mut lua_State, visit: &mut Visit<'_, '_>, kind: isize) -> Said {
     let (bytes, spans) = &mut visit.words;
     bytes.clear();
     spans.clear();
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees a valid state.
     let count = unsafe { ffi::lua_gettop(state) };
     if count == 0 {
         return Said::Refused(NO_ARGUMENT);
@@ -209,7 +216,7 @@ unsafe fn ask(state: *mut lua_State, visit: &mut Visit<'_, '_>, kind: isize) -> 
     let has_exact_numbers = visit.recorder.calls().has_exact_numbers();
     for place in 1..=count {
         let start = bytes.len() as u32;
-        // SAFETY: as the caller promises, and there are so many.
+        // SAFETY: the state is valid, and the index is at most the number of arguments.
         if !unsafe { push_word(state, place, has_exact_numbers, bytes) } {
             return Said::Refused(BAD_ARGUMENT);
         }
@@ -241,17 +248,19 @@ fn answer(visit: &mut Visit<'_, '_>, kind: isize) -> Said {
     Said::Reply(ptr::from_ref(visit.recorder.reply(range)))
 }
 
-/// Appends an argument of a call; false if it cannot be one.
+/// Appends the argument at stack position `index` to `bytes`. Returns false if it is not a string
+/// or a number.
 ///
 /// # Safety
-/// The state is valid, and there is such an argument. Nothing here allocates in Lua.
+/// The state must be valid and have a value at `index`. This function does not allocate in Lua.
 unsafe fn push_word(
     state: *mut lua_State,
     place: c_int,
     has_exact_numbers: bool,
     bytes: &mut Vec<u8>,
 ) -> bool {
-    // SAFETY: as the caller promises; a string stays where it is while it is on the stack.
+    // SAFETY: the caller guarantees a value at the index. A string's buffer stays valid while the
+    // string is on the stack.
     unsafe {
         match ffi::lua_type(state, place) {
             ffi::LUA_TSTRING => {
@@ -270,7 +279,7 @@ unsafe fn push_word(
     true
 }
 
-/// A number has the digits that it has in replies; zero has no sign.
+/// Appends a number in the format of double replies, except that negative zero becomes `0`.
 fn push_number(value: f64, bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(format_double(if value == 0.0 { 0.0 } else { value }).as_bytes());
 }

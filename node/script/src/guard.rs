@@ -1,31 +1,31 @@
-//! Turns a function that tells of its failure into one that raises it.
+//! Wraps a function that returns its errors in one that raises them.
 //!
-//! Functions of the host and of the prelude return true and their results, or false and what went
-//! wrong. To a script they have to be functions as C writes them: an error that is a string gets the
-//! place of the caller in front, and a script that ends with `return redis.call(…)` still has its
-//! frame when the error is raised, which a function written in Lua would have replaced. A binding
-//! cannot raise a value of Lua's safely, so this is not safe Rust.
+//! Host and prelude functions return `true` and their results, or `false` and an error. To a script
+//! they must behave like C functions: a string error is prefixed with the caller's source location,
+//! and a script that ends with `return redis.call(…)` still has its frame when the error is raised.
+//! A wrapper written in Lua would replace that frame through the tail call. `mlua` has no safe way
+//! to raise an arbitrary Lua value, so this module uses the C API.
 
-#![expect(unsafe_code, reason = "raising an error of Lua's own leaves the function by a jump")]
+#![expect(unsafe_code, reason = "raising a Lua error leaves the function with longjmp")]
 
 use std::ffi::c_int;
 
 use mlua::ffi;
 use mlua::{Function, Lua, Result};
 
-/// A function that does what `raw` does, and raises what `raw` calls wrong.
+/// Returns a function that calls `raw` and either returns its results or raises its error.
 pub(crate) fn guard(lua: &Lua, raw: Function) -> Result<Function> {
     // SAFETY: exactly one value is on the stack, and it becomes the upvalue of the closure that
-    // replaces it. `guarded` relies on nothing but that upvalue.
+    // replaces it. `guarded` depends only on that upvalue.
     unsafe { lua.exec_raw(raw, |state| ffi::lua_pushcclosure(state, guarded, 1)) }
 }
 
-/// Calls the function in its upvalue.
+/// Calls the function in its upvalue and raises the error that it returns, if any.
 ///
-/// No value with a destructor lives in here, since errors jump across this frame.
+/// No value with a destructor may live in this frame, because Lua errors jump across it.
 unsafe extern "C-unwind" fn guarded(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua calls this with a valid state and room for `LUA_MINSTACK` more values, and only
-    // the arguments are on the stack; every index below is of a value that has been pushed.
+    // SAFETY: Lua calls this with a valid state, only the arguments on the stack, and space for
+    // `LUA_MINSTACK` more values. Every index below refers to a pushed value.
     unsafe {
         let args = ffi::lua_gettop(state);
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));

@@ -1,16 +1,18 @@
-//! The host: which interpreter runs a script, and what its end means for the client.
+//! [`LuaHost`], which chooses the interpreter for a script and turns the outcome into a reply.
 //!
-//! Scripts share one interpreter, because making one costs more than a short script. What it holds
-//! depends on the scripts that ran before: strings that are there already take no memory again. So
-//! nothing that a script can notice may follow from its size. A script that allocates little never
-//! gets near a limit. One that allocates much is stopped, wherever that is, and run once more from
-//! its beginning in an interpreter of its own, where every byte is a function of the script; calls
-//! of commands are answered from a record until it comes to where it was stopped. There, and only
-//! there, the limit on memory counts. Whether a replica went this way or not makes no difference to
-//! what the script did.
+//! Scripts share one interpreter, because creating one costs more than running a short script. Its
+//! memory usage depends on earlier scripts: for example, a string that is already interned takes no
+//! new memory. Nothing that a script can observe may therefore depend on that usage.
 //!
-//! The same goes for the collection of garbage, which weak tables could show: in the shared
-//! interpreter it happens between scripts, in one of its own at counted instructions.
+//! A script that allocates little never reaches a limit. A script that allocates a lot is stopped
+//! at an arbitrary point and rerun from the start in a fresh, *dedicated* interpreter, whose memory
+//! usage depends only on the script. During the rerun, commands get their recorded replies until
+//! the script passes the point where it was stopped. The memory limit affects the result only in a
+//! dedicated interpreter, so the script has the same effects whether or not a replica reran it.
+//!
+//! The same applies to garbage collection, which a script could observe through weak tables. The
+//! shared interpreter collects only between scripts, and a dedicated one at fixed instruction
+//! counts.
 
 use std::rc::Rc;
 
@@ -35,7 +37,7 @@ const UNKNOWN: &str = "ERR unknown error";
 pub struct LuaHost {
     shared: Option<Machine>,
     terms: Terms,
-    /// Room for what commands answer.
+    /// The buffer for recorded replies, reused from one script to the next.
     record: Record,
     memory_limit: usize,
 }
@@ -47,12 +49,13 @@ impl Default for LuaHost {
 }
 
 impl LuaHost {
-    /// A host that has run nothing.
+    /// Creates a host. The interpreter is created on first use.
     pub fn new() -> Self {
         Self::on(Terms { budget: None, pauses: None })
     }
 
-    /// The same, for scripts that pause while they only read inside a [`Fiber`](crate::Fiber).
+    /// Creates a host whose read-only scripts can be suspended when they run inside a
+    /// [`Fiber`](crate::Fiber).
     pub fn with_pauses(pauses: &Rc<Pauses>) -> Self {
         let pauses = Some(Rc::clone(pauses));
         Self::on(Terms { budget: None, pauses })
@@ -62,7 +65,7 @@ impl LuaHost {
         LuaHost { shared: None, terms, record: Record::default(), memory_limit: MEMORY_LIMIT_MAX }
     }
 
-    /// The same with another budget of steps. All replicas of a shard have to have the same.
+    /// Overrides the step budget of scripts. All replicas of a shard must use the same value.
     #[must_use]
     pub fn with_budget(mut self, steps: u32) -> Self {
         self.terms.budget = Some(steps.into());
@@ -70,7 +73,7 @@ impl LuaHost {
         self
     }
 
-    /// The shared interpreter, which is made when it is first needed.
+    /// Returns the shared interpreter, creating it on first use.
     fn shared(&mut self) -> &mut Machine {
         let (terms, limit) = (&self.terms, self.memory_limit);
         self.shared.get_or_insert_with(|| new_machine(false, terms, limit))
@@ -79,7 +82,7 @@ impl LuaHost {
 
 fn new_machine(is_exact: bool, terms: &Terms, memory_limit: usize) -> Machine {
     let machine = Machine::new(is_exact, terms.clone())
-        .expect("the prelude runs, and there is no limit on memory yet");
+        .expect("the prelude loads while no memory limit is set");
     machine.meter.memory_limit.set(memory_limit);
     machine
 }
@@ -147,7 +150,7 @@ impl ScriptHost for LuaHost {
             }
             return said;
         }
-        // What the script held goes first.
+        // Free the shared interpreter's memory before the rerun.
         self.shared = None;
         recorder.rewind();
         let mut own = new_machine(true, &self.terms, self.memory_limit);
@@ -165,7 +168,7 @@ impl ScriptHost for LuaHost {
     }
 }
 
-/// Writes the reply.
+/// Writes the script's result to `reply`, or returns its error.
 fn conclude(
     machine: &Machine,
     script: &Script,
@@ -198,11 +201,11 @@ fn conclude(
     }
 }
 
-/// `<text> script: <sha>, on <source>:<line>.`
+/// Formats a script's error table as `<text> script: <sha>, on <source>:<line>.`
 fn failure(script: &Script, error: &Table) -> CommandError {
     let text = replies::string(error, "err").ok().flatten();
     let text = text.map_or_else(|| UNKNOWN.into(), |text| text.to_string_lossy());
-    // Redis sees a text of C's, which ends there.
+    // Redis treats the message as a C string, which ends at the first NUL.
     let text = text.split('\0').next().unwrap_or_default();
     let source = replies::string(error, "source").ok().flatten();
     let line = error.raw_get::<Option<f64>>("line").ok().flatten();

@@ -1,23 +1,25 @@
-//! The Lua host: runs scripts for the engine, the same way on every replica.
+//! The Lua runtime: executes scripts and functions for the engine, deterministically on every
+//! replica.
 //!
-//! Scripts run in the Lua 5.1 that Redis runs, in a sealed world that [`prelude.lua`](../prelude.lua)
-//! builds. A script that may write runs on every replica, so its course must not depend on anything
-//! that replicas have not in common. What stands in the way of that, and what is done about it:
+//! Scripts run in Lua 5.1, as in Redis, inside a sandbox that [`prelude.lua`](../prelude.lua)
+//! builds. A script that may write is executed by every replica, so its behavior must not depend on
+//! anything that differs between replicas. The sources of nondeterminism are handled as follows:
 //!
-//! * **Clock and randomness.** `TIME`, `math.random` and `os.clock` come from the entry's stamp and
-//!   from the instructions that the script has executed.
-//! * **Addresses.** `tostring` of an object counts objects; a table with objects for keys cannot be
-//!   iterated over. Lua 5.1 hashes strings and numbers by their value alone, so that every other
-//!   table has the same order everywhere.
-//! * **What was before.** Nothing outlives a script: no global, no upvalue, no setting of a library.
-//! * **Time to run.** A budget of instructions instead of a clock: see [`meter`].
-//! * **Memory.** How much the interpreter holds depends on the scripts that ran before, so it must
-//!   never decide anything: see [`host`].
-//! * **Platform.** The functions of `math` come from `libm`. The operator `^` and the formatting of
-//!   numbers are the C library's: the nodes of a shard have to run builds for one platform.
+//! * **Clock and randomness.** `TIME`, `math.random` and `os.clock` are derived from the log
+//!   entry's stamp and from the number of instructions executed.
+//! * **Addresses.** `tostring` of an object prints a sequence number instead of an address, and a
+//!   table that has objects as keys cannot be iterated. Lua 5.1 hashes strings and numbers by
+//!   value, so every other table has the same iteration order everywhere.
+//! * **Earlier scripts.** No global, upvalue or library setting outlives a script.
+//! * **Running time.** Scripts are limited by an instruction budget instead of a timeout: see
+//!   [`meter`].
+//! * **Memory.** The memory usage of the shared interpreter depends on earlier scripts, so it must
+//!   never affect a result: see [`host`].
+//! * **Platform.** The `math` functions come from `libm`. The `^` operator and number formatting
+//!   come from the C library, so all nodes of a shard must run builds for the same platform.
 //!
-//! A script that may write is run to its end on the node's thread; nothing can interrupt it but its
-//! budget. One that only reads has none, but can pause and be killed: see [`pauses`].
+//! A script that may write runs to completion on the node thread, and only its budget can interrupt
+//! it. A read-only script has no budget, but it can be suspended and killed: see [`fiber`].
 
 mod api;
 mod buffer;

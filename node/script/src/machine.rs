@@ -1,4 +1,4 @@
-//! One interpreter with the sealed world in it.
+//! A sandboxed Lua interpreter with its cache of compiled scripts.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,59 +20,55 @@ use crate::watch::Watch;
 use crate::{api, libraries, math, strings};
 
 const PRELUDE: &str = include_str!("prelude.lua");
-/// The most text of scripts that are kept compiled.
+/// The cache of compiled scripts is cleared when their total source size exceeds this.
 const COMPILED_BYTES_MAX: usize = 16 << 20;
 /// Error messages that Lua creates outside a protected call, where a failed allocation terminates the
 /// process. Strings are interned, so creating one that already exists allocates nothing.
 const UNPROTECTED_MESSAGES: [&str; 3] =
     ["C stack overflow", "cannot resume non-suspended coroutine", "error in error handling"];
-/// Steps of a library that registers its functions; Redis gives it half a second.
+/// The step budget for loading a library. Redis allows 500 ms instead.
 const LOAD_STEPS_MAX: i64 = STEPS_MAX / 4;
-/// How much garbage is left between scripts: little enough to stay in the processor's cache.
+/// How much garbage may remain between scripts. It is small enough to fit in the CPU cache.
 const GARBAGE_BYTES_MAX: usize = 1 << 20;
 
-/// How a run went.
+/// The outcome of running a script or loading a library.
 pub(crate) enum Outcome {
-    /// It returned this.
     Returned(Value),
-    /// It returned this short string.
+    /// The script returned a short string, already copied out of Lua.
     Said(Vec<u8>),
-    /// It failed with this error.
+    /// The script raised this error.
     Failed(Value),
-    /// It was ended.
     Ended(Ending),
 }
 
-/// On which terms scripts run.
 #[derive(Clone)]
 pub(crate) struct Terms {
-    /// Steps of a script that cannot be killed, if they are not those of the shard.
+    /// Overrides the shard's step budget for scripts that cannot be killed.
     pub budget: Option<i64>,
-    /// How the others pause.
+    /// Lets read-only scripts be suspended and killed.
     pub pauses: Option<Rc<Pauses>>,
 }
 
-/// An interpreter.
+/// One Lua state with the sandbox loaded.
 pub(crate) struct Machine {
     lua: Lua,
     pub meter: Rc<Meter>,
     terms: Terms,
     watch: Rc<Watch>,
+    /// The prelude's entry point for loading a library.
     load: Function,
     compiled: BTreeMap<Sha, Anchor>,
-    /// The one of them that was asked for last.
+    /// The most recently used entry of `compiled`.
     latest: Option<(Sha, Anchor)>,
     compiled_bytes: usize,
-    /// What it held after the last collection.
+    /// Memory usage after the last garbage collection.
     settled_bytes: usize,
-    /// Its way to the commands.
     gate: Gate,
-    /// The way into its scripts.
     entrance: Entrance,
 }
 
 impl Machine {
-    /// A new one; `is_exact` if it is for one script only.
+    /// Creates an interpreter. A dedicated interpreter runs only one script: see [`crate::host`].
     pub(crate) fn new(is_exact: bool, terms: Terms) -> Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
         // The collector only runs when the host calls it. In particular it never runs inside the
@@ -106,7 +102,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Compiles a script, if that has not been done.
+    /// Returns the compiled script, compiling it on a cache miss.
     pub(crate) fn compile(&mut self, script: &Script) -> Result<Anchor> {
         if let Some((_, known)) = self.latest.filter(|(sha, _)| *sha == script.sha) {
             return Ok(known);
@@ -126,7 +122,8 @@ impl Machine {
         if self.compiled_bytes > COMPILED_BYTES_MAX {
             self.forget();
         }
-        // While a library registers its functions, it sees other globals than they do later.
+        // A library needs the proxy, because it sees different globals while loading than its
+        // functions see later.
         let sees_globals = script.part == Part::Whole && !sets_globals(&function.dump(true));
         let anchor = self.entrance.anchor(&self.lua, function, sees_globals)?;
         self.compiled_bytes += script.source.len();
@@ -134,14 +131,13 @@ impl Machine {
         Ok(anchor)
     }
 
-    /// Forgets all compiled scripts.
     fn forget(&mut self) {
         self.compiled.values().for_each(|anchor| self.entrance.release(*anchor));
         self.compiled.clear();
         (self.latest, self.compiled_bytes) = (None, 0);
     }
 
-    /// Runs a script.
+    /// Runs a script or a library function. Its commands go through `recorder`.
     pub(crate) fn run(
         &mut self,
         script: &Script,
@@ -173,13 +169,13 @@ impl Machine {
             (None, Ok(Left::Text(text))) => Outcome::Said(text),
             (None, Ok(Left::Value(value))) => Outcome::Returned(value),
             (None, Ok(Left::Error(value @ Value::Table(_)))) => Outcome::Failed(value),
-            // What is left are errors that do not reach the handler: memory has run out, or an
-            // error of the host's, which are about memory too.
+            // The remaining errors bypass the Lua error handler: allocation failures, and host
+            // errors, which are also caused by memory exhaustion.
             (None, Ok(Left::Error(_)) | Err(_)) => Outcome::Ended(Ending::Memory),
         })
     }
 
-    /// Lets a library register its functions, and returns them as a table.
+    /// Runs a library's body and returns the table of functions that it registered.
     pub(crate) fn load(&mut self, library: &Script) -> Result<Outcome> {
         let program = self.compile(library)?.function(&self.lua)?;
         self.meter.begin(0, STEPS_MAX);
@@ -205,12 +201,11 @@ impl Machine {
         if self.meter.is_exact { limit } else { limit / 8 }
     }
 
-    /// How many bytes it holds.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.lua.used_memory()
     }
 
-    /// Between scripts: collects garbage if there is much of it.
+    /// Collects garbage if enough has accumulated. Called between scripts.
     pub(crate) fn rest(&mut self) -> Result<()> {
         let much = self.settled_bytes * 2 + GARBAGE_BYTES_MAX;
         if self.lua.used_memory() > much { self.collect() } else { Ok(()) }
@@ -224,7 +219,7 @@ impl Machine {
     }
 }
 
-/// The table of what the prelude needs of the host.
+/// Builds the table of host functions that is passed to the prelude.
 fn offers(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let host = lua.create_table()?;
     let asked = meter.clone();
@@ -246,7 +241,7 @@ fn offers(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     host.raw_set(
         "out_of_memory",
         lua.create_function(move |_, ()| {
-            // In an interpreter of its own, a script may see the end of its memory.
+            // Only in a dedicated interpreter may a script catch an out-of-memory error.
             if !full.is_exact {
                 full.end(Ending::Memory);
             }
@@ -276,14 +271,15 @@ fn offers(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     Ok(host)
 }
 
-/// Where the error that is being handled was raised: source and line of the innermost function of
-/// the script. Level 0 is this function, 1 the handler.
+/// Returns the source and line of the innermost script function when an error is being handled.
+/// Stack level 0 is this function, and level 1 is the error handler.
 fn place(lua: &Lua) -> Result<(Value, Value)> {
     let Some((source, line)) = script_place(lua, 2) else { return Ok((Value::Nil, Value::Nil)) };
     Ok((Value::String(lua.create_string(source)?), Value::Number(line as f64)))
 }
 
-/// Source and line of the innermost function of the script, from a level on.
+/// Returns the source and line of the innermost script function at or above stack level `from`,
+/// skipping C and prelude functions.
 pub(crate) fn script_place(lua: &Lua, from: usize) -> Option<(String, usize)> {
     for level in from.. {
         let found = lua.inspect_stack(level, |debug| {

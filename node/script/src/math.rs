@@ -1,4 +1,5 @@
-//! The functions of `math` whose result depends on the platform or on chance.
+//! Deterministic replacements for the `math` functions that depend on the platform or on
+//! randomness.
 
 use std::rc::Rc;
 
@@ -7,7 +8,6 @@ use mlua::{Lua, MultiValue, Result, Table, Value};
 use crate::api::{Answer, complaint, integer, number};
 use crate::meter::Meter;
 
-/// A function of one number.
 type Unary = fn(f64) -> f64;
 
 const UNARY: [(&str, Unary); 12] = [
@@ -24,11 +24,10 @@ const UNARY: [(&str, Unary); 12] = [
     ("tan", libm::tan),
     ("tanh", libm::tanh),
 ];
-/// A name and a function of two numbers.
 type Binary = (&'static str, fn(f64, f64) -> f64);
 const BINARY: [Binary; 2] = [("atan2", libm::atan2), ("pow", libm::pow)];
 
-/// Those functions.
+/// Returns the table of replacement functions.
 pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     for (name, function) in UNARY {

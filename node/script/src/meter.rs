@@ -1,10 +1,10 @@
-//! What a script may use up, and what it draws from.
+//! The step budget and other per-script state.
 //!
-//! A script has a budget of *steps*: an executed instruction is one, a call of a command is worth
-//! [`CALL_STEPS`] and one per [`BYTES_PER_STEP`] bytes of its reply, functions that work on long
-//! strings count these. Lua counts instructions exactly, so a script ends at the same one on every
-//! replica. Redis's limit is a time after which other clients may kill the script; a time would end
-//! a script in another place on each replica.
+//! A script has a budget of *steps*. A Lua instruction costs one step. A command costs
+//! [`CALL_STEPS`], plus one step per [`BYTES_PER_STEP`] bytes of arguments and reply. Library
+//! functions are charged for the bytes that they process. Lua counts instructions exactly, so a
+//! script is aborted at the same instruction on every replica. Redis instead lets other clients
+//! kill a script after a timeout, which would stop it at a different point on each replica.
 
 use std::cell::{Cell, RefCell};
 
@@ -13,24 +13,22 @@ use quoris_resp::Protocol;
 
 use crate::libraries::JsonSettings;
 
-/// What an interpreter can do in a second or two. Libraries have a part of it to register their
-/// functions; how much a script may use up is a setting of its shard.
+/// Roughly one or two seconds of execution. Library loading gets a fraction of this. The budget of
+/// scripts is a shard setting.
 pub(crate) const STEPS_MAX: i64 = 100_000_000;
-/// After how many instructions the budget is looked at.
+/// The number of instructions between budget checks.
 pub(crate) const PERIOD: u32 = 1000;
-/// Steps of a command.
+/// The base cost of a command, in steps.
 pub(crate) const CALL_STEPS: i64 = 100;
-/// Bytes that are worth a step.
 pub(crate) const BYTES_PER_STEP: usize = 64;
 
-/// Why a script was ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// Its steps are used up.
+    /// The script exhausted its step budget.
     Steps,
-    /// Its memory is used up.
+    /// The script exceeded the memory limit.
     Memory,
-    /// Somebody wanted it to end.
+    /// The script was killed, for example by `SCRIPT KILL`.
     Killed,
 }
 
@@ -42,17 +40,19 @@ pub(crate) struct Meter {
     /// Bytes; see [`quoris_engine::scripting::memory_limit`].
     pub memory_limit: Cell<usize>,
     ending: Cell<Option<Ending>>,
-    /// Source and line at which it was killed.
+    /// The source and line at which the script was killed.
     killed_at: RefCell<Option<(String, usize)>>,
-    /// The generator of `math.random`, 48 bits.
+    /// The 48-bit state of the `math.random` generator.
     random: Cell<u64>,
-    /// What `redis.setresp` chose.
+    /// The protocol selected with `redis.setresp`.
     pub protocol: Cell<Protocol>,
-    /// Whether the script has had objects numbered, which the prelude is to forget.
+    /// Whether `tostring` has numbered objects, in which case the prelude must be reset after the
+    /// script.
     pub numbers_objects: Cell<bool>,
-    /// Whether the interpreter was made for this script, so that its memory may decide something.
+    /// Whether the interpreter was created for this script alone, so that its memory usage is
+    /// deterministic.
     pub is_exact: bool,
-    /// What the script set in `cjson`.
+    /// The script's `cjson` settings.
     pub json: JsonSettings,
 }
 
@@ -72,7 +72,7 @@ impl Meter {
         }
     }
 
-    /// A script begins, and may use up so many steps.
+    /// Resets the state for a new script with `budget` steps.
     pub(crate) fn begin(&self, seed: u64, budget: i64) {
         self.budget.set(budget);
         self.left.set(budget);
@@ -82,7 +82,8 @@ impl Meter {
         self.json.reset();
     }
 
-    /// Takes steps off the budget; true if none are left.
+    /// Deducts `steps` from the budget. Returns true if the script is aborted, for this or any
+    /// other reason.
     pub(crate) fn charge(&self, steps: i64) -> bool {
         let left = self.left.get().saturating_sub(steps);
         self.left.set(left);
@@ -92,7 +93,7 @@ impl Meter {
         self.ending.get().is_some()
     }
 
-    /// The same for work on so many bytes.
+    /// Like [`Self::charge`], for processing `bytes` bytes.
     pub(crate) fn charge_bytes(&self, bytes: usize) -> bool {
         self.charge((bytes / BYTES_PER_STEP) as i64)
     }
@@ -100,17 +101,17 @@ impl Meter {
     /// Charges one step of a library function.
     ///
     /// # Errors
-    /// The script has been ended.
+    /// Fails if the script has been aborted.
     pub(crate) fn step(&self) -> Result<(), &'static str> {
         if self.charge(1) { Err("budget") } else { Ok(()) }
     }
 
-    /// How many steps were used.
+    /// Returns the number of steps used so far.
     pub(crate) fn used(&self) -> i64 {
         self.budget.get() - self.left.get()
     }
 
-    /// Ends the script because somebody wants that, wherever it is.
+    /// Aborts the script as killed at `location`, unless it is already aborted.
     pub(crate) fn kill(&self, place: Option<(String, usize)>) {
         if self.ending().is_none() {
             self.killed_at.replace(place);
@@ -118,17 +119,15 @@ impl Meter {
         }
     }
 
-    /// How many steps it could use up.
     pub(crate) fn budget(&self) -> i64 {
         self.budget.get()
     }
 
-    /// Where it was killed.
     pub(crate) fn killed_at(&self) -> Option<(String, usize)> {
         self.killed_at.borrow().clone()
     }
 
-    /// Ends the script for good; the first reason counts.
+    /// Marks the script as aborted. The first reason is kept.
     pub(crate) fn end(&self, why: Ending) {
         self.ending.set(self.ending.get().or(Some(why)));
     }
@@ -137,12 +136,12 @@ impl Meter {
         self.ending.get()
     }
 
-    /// `math.randomseed`, as Redis's generator takes it.
+    /// Implements `math.randomseed` with the same seeding as Redis's generator.
     pub(crate) fn seed_random(&self, seed: i32) {
         self.random.set(u64::from(seed as u32) << 16 | 0x330e);
     }
 
-    /// The next 31 random bits of `lrand48`.
+    /// Returns the next 31 random bits, as `lrand48` does.
     pub(crate) fn random(&self) -> u32 {
         let next = self.random.get().wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & RANDOM_MASK;
         self.random.set(next);

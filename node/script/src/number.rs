@@ -1,6 +1,6 @@
-//! Numbers as C's `printf` writes them.
+//! Number formatting that matches C's `printf`.
 
-/// `%.<precision>g`.
+/// Formats `value` like `%.<precision>g`.
 pub(crate) fn general(value: f64, precision: usize) -> String {
     if value.is_nan() {
         return if value.is_sign_negative() { "-nan".into() } else { "nan".into() };
@@ -10,8 +10,8 @@ pub(crate) fn general(value: f64, precision: usize) -> String {
     }
     let precision = precision.max(1);
     let scientific = format!("{value:.*e}", precision - 1);
-    let (digits, exponent) = scientific.split_once('e').expect("it was written with an exponent");
-    let exponent: i32 = exponent.parse().expect("an exponent is a number");
+    let (digits, exponent) = scientific.split_once('e').expect("scientific format has an exponent");
+    let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     if exponent < -4 || exponent >= precision as i32 {
         let sign = if exponent < 0 { '-' } else { '+' };
         return format!("{}e{sign}{:02}", without_zeros(digits), exponent.abs());
@@ -27,7 +27,7 @@ fn without_zeros(digits: &str) -> &str {
     digits.trim_end_matches('0').trim_end_matches('.')
 }
 
-/// What Lua's `tostring` makes of a number.
+/// Formats `value` like Lua's `tostring`.
 pub(crate) fn lua(value: f64) -> String {
     general(value, 14)
 }

@@ -1,25 +1,25 @@
-//! Lua's patterns, with every step counted.
+//! A Lua pattern matcher that charges its work to the script's budget.
 //!
-//! A pattern such as `.-.-.-b` takes time that grows with a high power of the subject's length, and
-//! Lua's own matcher calls itself once for every optional item, until the stack ends. Neither has to
-//! do with instructions, so a script's budget would not see it. This matcher gives the same matches
-//! as that of Lua 5.1, its complaints included, charges the budget and knows how deep it may go.
+//! A pattern such as `.-.-.-b` takes time polynomial in the subject's length, and Lua's own matcher
+//! recurses for every optional item until the stack overflows. Neither executes Lua instructions,
+//! so the budget would not limit them. This matcher produces the same matches and errors as Lua
+//! 5.1, but it charges the budget and limits its recursion depth.
 //!
-//! Source: Lua 5.1 reference manual, 5.4.1. As there, a pattern ends at its first zero byte.
+//! Source: Lua 5.1 reference manual, 5.4.1. As in Lua 5.1, a pattern ends at its first NUL byte.
 
 use crate::meter::Meter;
 
-/// The most captures of a pattern.
+/// The maximum number of captures in a pattern.
 const CAPTURES_MAX: usize = 32;
-/// How often the matcher may call itself: Lua's limit from 5.2 on, where it was found to need one.
+/// The maximum recursion depth. Lua 5.2 introduced the same limit.
 const DEPTH_MAX: usize = 200;
-/// After how many steps of the matcher the budget is looked at.
+/// The number of matcher steps between budget checks.
 const PERIOD: u32 = 1024;
 
-/// What is wrong with a pattern, or `budget` if there is none left.
+/// The error is Lua's message for an invalid pattern, or `budget` if the script was aborted.
 pub(crate) type Matched<T> = Result<T, &'static str>;
 
-/// What a capture is.
+/// The state of a capture: unfinished, a position capture `()`, or closed with this length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Length {
     Open,
@@ -27,16 +27,17 @@ enum Length {
     Closed(usize),
 }
 
-/// A part of the subject, or a place in it.
+/// A captured value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Capture {
-    /// From here to there.
+    /// The start and exclusive end of a substring, 0-based.
     Text(usize, usize),
-    /// The number of a byte, from 1.
+    /// A 1-based position in the subject.
     Position(usize),
 }
 
-/// Matches one pattern with one subject.
+/// Matches one pattern against one subject. In its methods, `s` is an offset in the subject and `p`
+/// an offset in the pattern.
 pub(crate) struct Matcher<'a> {
     meter: &'a Meter,
     subject: &'a [u8],
@@ -61,7 +62,8 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// The first match from `from` on: where it begins and ends. `is_anchored`: only at `from`.
+    /// Returns the start and end of the first match at or after `from`. An anchored match must
+    /// start at `from`.
     pub(crate) fn find(
         &mut self,
         from: usize,
@@ -82,17 +84,18 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// How many captures the last match has.
+    /// Returns the number of explicit captures in the last match.
     pub(crate) fn level(&self) -> usize {
         self.level
     }
 
-    /// The same; the whole of it is one if there are none.
+    /// Returns the number of values that the last match yields. Without captures, the whole match
+    /// is the only value.
     pub(crate) fn len(&self) -> usize {
         self.level.max(1)
     }
 
-    /// A capture of the last match, which is `whole`.
+    /// Returns capture `at` (0-based) of the last match, whose bounds are `whole`.
     pub(crate) fn capture(&self, at: usize, whole: (usize, usize)) -> Matched<Capture> {
         if at >= self.level {
             return if at == 0 {
@@ -114,18 +117,18 @@ impl<'a> Matcher<'a> {
         if self.steps < PERIOD { Ok(()) } else { self.settle() }
     }
 
-    /// Charges what has been used so far.
+    /// Charges the accumulated steps to the budget.
     fn settle(&mut self) -> Matched<()> {
         let steps = std::mem::take(&mut self.steps);
         if self.meter.charge(steps.into()) { Err("budget") } else { Ok(()) }
     }
 
-    /// The byte of the pattern at a place; a zero behind the end.
+    /// Returns the pattern byte at `offset`, or NUL past the end.
     fn at(&self, place: usize) -> u8 {
         self.pattern.get(place).copied().unwrap_or(0)
     }
 
-    /// Where the match of the pattern from `p` on ends that begins at `s`.
+    /// Matches the pattern from `p` against the subject from `s`, and returns the end of the match.
     fn matches(&mut self, s: usize, p: usize) -> Matched<Option<usize>> {
         if self.depth == DEPTH_MAX {
             return Err("pattern too complex");
@@ -183,7 +186,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Behind the item that begins at `p`.
+    /// Returns the offset after the single-character item that starts at `p`.
     fn class_end(&self, p: usize) -> Matched<usize> {
         match self.at(p) {
             b'%' if self.at(p + 1) == 0 => Err("malformed pattern (ends with '%')"),
@@ -208,7 +211,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether the byte at `s` is one that the item from `p` to `end` stands for.
+    /// Returns whether the subject byte at `s` matches the item at `p..end`.
     fn is_single(&mut self, s: usize, p: usize, end: usize) -> Matched<bool> {
         self.step()?;
         let Some(&byte) = self.subject.get(s) else { return Ok(false) };
@@ -216,7 +219,7 @@ impl<'a> Matcher<'a> {
             b'.' => true,
             b'%' => is_in_class(byte, self.at(p + 1)),
             b'[' => {
-                // Long sets count for what they are.
+                // A long set costs steps in proportion to its length.
                 self.steps += ((end - p) / 8) as u32;
                 self.is_in_set(byte, p, end - 1)
             }
@@ -224,7 +227,7 @@ impl<'a> Matcher<'a> {
         })
     }
 
-    /// Whether a byte is in the set that begins at `p` and whose bracket closes at `last`.
+    /// Returns whether `byte` is in the set that opens at `p` and closes at `last`.
     fn is_in_set(&self, byte: u8, p: usize, last: usize) -> bool {
         let is_complement = self.at(p + 1) == b'^';
         let mut p = p + 1 + usize::from(is_complement);
@@ -298,7 +301,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    /// `%b()`: behind the bracket that closes the one at `s`.
+    /// Matches `%b()`. Returns the offset after the delimiter that closes the one at `s`.
     fn balanced(&mut self, s: usize, p: usize) -> Matched<Option<usize>> {
         let (open, close) = (self.at(p), self.at(p + 1));
         if open == 0 || close == 0 {
@@ -323,7 +326,8 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%f[set]`: behind the set, if `s` is where it begins to apply.
+    /// Matches `%f[set]`. Returns the pattern offset after the set if `s` is a transition into the
+    /// set.
     fn frontier(&mut self, s: usize, p: usize) -> Matched<Option<usize>> {
         if self.at(p) != b'[' {
             return Err("missing '[' after '%f' in pattern");
@@ -335,7 +339,7 @@ impl<'a> Matcher<'a> {
         Ok(begins.then_some(end))
     }
 
-    /// `%1`: behind what a capture holds, if it is here once more.
+    /// Matches a back reference such as `%1`. Returns the subject offset after it.
     fn repeated(&mut self, s: usize, digit: u8) -> Matched<Option<usize>> {
         let at = usize::from(digit).wrapping_sub(usize::from(b'1'));
         if at >= self.level || self.captures[at].1 == Length::Open {
@@ -352,7 +356,8 @@ fn memchr(pattern: &[u8]) -> usize {
     pattern.iter().position(|byte| *byte == 0).unwrap_or(pattern.len())
 }
 
-/// Whether a byte is of the class that a letter names; a capital letter names all others.
+/// Returns whether `byte` is in the character class `class`. An uppercase letter denotes the
+/// complement.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

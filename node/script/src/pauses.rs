@@ -1,22 +1,22 @@
-//! Pauses in a script that only reads.
+//! Fibers, which let a read-only script be suspended and killed.
 //!
-//! Such a script has no budget, since nothing but this node depends on where it ends. So that it
-//! does not keep the node from everything else, it runs on a stack of its own, a *fiber*: at counted
-//! instructions the interpreter asks whether a pause is due, and then whoever resumed the fiber goes
-//! on. Nothing moves between threads. What the script has read must not change while it pauses; to
-//! see to that is the business of whoever resumes it.
+//! A read-only script has no step budget, because no other replica depends on where it stops. To
+//! keep it from blocking the node thread, it runs on its own stack, a *fiber*. The instruction hook
+//! periodically checks whether the script should yield, and if so control returns to the caller of
+//! [`Fiber::resume`]. Everything stays on one thread. The caller must ensure that the data that the
+//! script reads does not change while it is suspended.
 //!
 //! ```text
-//! Fiber::resume ──► script … hook: is a pause due? ──► resume returns None
-//! Fiber::resume ──► … the script ends             ──► resume returns its outcome
+//! Fiber::resume ──► script … hook: should it yield? ──► resume returns None
+//! Fiber::resume ──► … the script ends              ──► resume returns its outcome
 //! ```
 //!
-//! A fiber that is dropped ends its script first: what lies on its stack is Lua's, which nothing but
-//! Lua can take down.
+//! Dropping a fiber first kills its script and runs it to the end, because only Lua can unwind the
+//! Lua frames on its stack.
 
 #![expect(
     unsafe_code,
-    reason = "the hook of the interpreter gets no reference to the fiber it is on"
+    reason = "the instruction hook reaches its fiber's yielder through a raw pointer"
 )]
 
 use std::cell::{Cell, RefCell};
@@ -26,26 +26,28 @@ use std::rc::Rc;
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
-/// Room for nested calls of the interpreter in a build without optimisation. Only pages that are
-/// touched take memory.
+/// The stack size of a fiber, enough for nested interpreter calls in an unoptimized build. Only
+/// pages that are touched use memory.
 const STACK_BYTES: usize = 8 << 20;
 
 type Back = Yielder<(), ()>;
 
-/// What the fibers of a node and the host of its scripts share. One fiber at a time is inside.
+/// State shared by a node's fibers and its script host. Only one fiber may be active at a time.
 pub struct Pauses {
-    /// Whether a pause is due, so many instructions after the last one.
+    /// Decides whether to yield, given the instructions executed since the last yield.
     is_due: Box<dyn Fn(u64) -> bool>,
-    /// Instructions since the last pause.
+    /// Instructions executed since the last yield.
     steps: Cell<u64>,
-    /// The way back from the fiber that runs a script.
+    /// The yielder of the active fiber.
     back: Cell<Option<NonNull<Back>>>,
     is_killed: Cell<bool>,
+    /// The stack of the last finished fiber, kept for reuse.
     stack: RefCell<Option<DefaultStack>>,
 }
 
 impl Pauses {
-    /// `is_due` says whether a pause is due, so many instructions after the last one.
+    /// `should_yield` is called periodically with the number of instructions executed since the
+    /// last yield.
     pub fn new(is_due: impl Fn(u64) -> bool + 'static) -> Rc<Self> {
         Rc::new(Pauses {
             is_due: Box::new(is_due),
@@ -56,27 +58,27 @@ impl Pauses {
         })
     }
 
-    /// Ends the script that runs, at one of its next instructions.
+    /// Makes the running script abort at its next instruction hook.
     pub fn kill(&self) {
         self.is_killed.set(true);
     }
 
-    /// Whether what runs is inside a fiber.
+    /// Returns whether a fiber is active.
     pub(crate) fn is_inside(&self) -> bool {
         self.back.get().is_some()
     }
 
-    /// The script that runs has executed instructions: pauses if that is due. True if the script is
-    /// to end.
+    /// Records `steps` executed instructions and yields if it is time to. Returns true if the
+    /// script has been killed.
     pub(crate) fn tick(&self, steps: u64) -> bool {
         self.steps.set(self.steps.get() + steps);
         if let Some(back) = self.back.get()
             && !self.is_killed.get()
             && (self.is_due)(self.steps.get())
         {
-            // SAFETY: the pointer is there only while the function that `Fiber::start` was given
-            // runs, whose yielder lives that long; and whoever is here was called by that function,
-            // on its stack, because it alone lets a script run meanwhile.
+            // SAFETY: the pointer is set only while the closure passed to `Fiber::start` runs, and
+            // the yielder lives that long. Only that closure runs scripts during this time, so this
+            // code is on the fiber's stack.
             unsafe { back.as_ref() }.suspend(());
             self.steps.set(0);
         }
@@ -84,7 +86,7 @@ impl Pauses {
     }
 }
 
-/// Takes the way back away, however the function ends.
+/// Clears the yielder pointer when the fiber's closure returns or panics.
 struct Inside<'p>(&'p Pauses);
 
 impl Drop for Inside<'_> {
@@ -93,17 +95,18 @@ impl Drop for Inside<'_> {
     }
 }
 
-/// Something that runs on a stack of its own.
+/// A closure that runs on its own stack and can be suspended.
 pub struct Fiber<T: 'static> {
     coroutine: Option<Coroutine<(), (), T, DefaultStack>>,
     pauses: Rc<Pauses>,
 }
 
 impl<T> Fiber<T> {
-    /// Prepares to run `work`, which may have a script run.
+    /// Creates a fiber for `work`, which may run a script. Nothing runs until the first
+    /// [`Self::resume`].
     ///
     /// # Errors
-    /// The operating system has no memory for a stack.
+    /// Fails if the stack cannot be allocated.
     pub fn start(pauses: &Rc<Pauses>, work: impl FnOnce() -> T + 'static) -> std::io::Result<Self> {
         let kept = pauses.stack.borrow_mut().take();
         let stack = kept.map_or_else(|| DefaultStack::new(STACK_BYTES), Ok)?;
@@ -118,16 +121,16 @@ impl<T> Fiber<T> {
         Ok(Fiber { coroutine: Some(coroutine), pauses: Rc::clone(pauses) })
     }
 
-    /// Goes on until a pause is due; its outcome once it has ended.
+    /// Runs the fiber until it yields, returning `None`, or finishes, returning its result.
     ///
     /// # Panics
-    /// If it has ended before; and with the panic of what it runs.
+    /// Panics if the fiber has already finished. Also propagates a panic of its closure.
     pub fn resume(&mut self) -> Option<T> {
-        let coroutine = self.coroutine.as_mut().expect("a fiber ends once");
+        let coroutine = self.coroutine.as_mut().expect("a finished fiber must not be resumed");
         match coroutine.resume(()) {
             CoroutineResult::Yield(()) => None,
             CoroutineResult::Return(outcome) => {
-                let ended = self.coroutine.take().expect("it was there");
+                let ended = self.coroutine.take().expect("the coroutine was just resumed");
                 *self.pauses.stack.borrow_mut() = Some(ended.into_stack());
                 Some(outcome)
             }
@@ -155,11 +158,12 @@ mod tests {
 
     use super::{Fiber, Pauses};
 
-    /// Counts to `end` in the fiber, a thousand instructions each, unless it is killed.
+    /// Returns a fiber that counts to `end`, at 1,000 instructions per iteration, unless it is
+    /// killed.
     fn count(pauses: &Rc<Pauses>, end: u32) -> Fiber<u32> {
         let inside = Rc::clone(pauses);
         let work = move || (0..end).find(|_| inside.tick(1000)).unwrap_or(end);
-        Fiber::start(pauses, work).expect("there is memory")
+        Fiber::start(pauses, work).expect("allocate a stack")
     }
 
     #[test]
@@ -168,12 +172,12 @@ mod tests {
         let mut fiber = count(&pauses, 8);
         assert_eq!((fiber.resume(), fiber.resume(), fiber.resume()), (None, None, Some(8)));
         assert!(!pauses.is_inside());
-        assert_eq!(count(&pauses, 2).resume(), Some(2), "the stack serves again");
+        assert_eq!(count(&pauses, 2).resume(), Some(2), "the stack is reusable");
     }
 
     #[test]
     fn what_is_outside_never_pauses() {
-        let pauses = Pauses::new(|_| panic!("nobody is to be asked"));
+        let pauses = Pauses::new(|_| panic!("must not be called outside a fiber"));
         assert!(!pauses.tick(1_000_000));
     }
 
@@ -201,7 +205,7 @@ mod tests {
             while !inside.tick(1) {}
             drop(told);
         };
-        let mut fiber = Fiber::start(&pauses, work).expect("there is memory");
+        let mut fiber = Fiber::start(&pauses, work).expect("allocate a stack");
         assert!(fiber.resume().is_none() && !gone.get());
         drop(fiber);
         assert!(gone.get() && !pauses.is_inside());

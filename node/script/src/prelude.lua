@@ -1,11 +1,11 @@
--- The sealed world in which scripts run. It gets the table of functions that the host offers, and
--- returns how a script is entered; after that the plain globals are out of reach.
+-- Builds the sandbox in which scripts run. This chunk receives the table of host functions and
+-- returns the sandbox's globals and entry points. Lua's real globals are unreachable afterwards.
 --
--- What a script can see must be a function of the script, its arguments and the replies it got:
+-- Whatever a script observes must depend only on the script, its arguments and command replies:
 --   * nothing outlives a script: globals and libraries cannot be changed;
---   * no address shows: `tostring` counts, tables with objects for keys are not iterated;
---   * a script that has used up its budget cannot go on by catching the error.
--- Every instruction of this file that a script makes run counts towards its budget.
+--   * addresses are hidden: `tostring` numbers objects, and tables with object keys are not iterated;
+--   * a script that has exhausted its budget cannot continue by catching the error.
+-- Instructions of this file that run on behalf of a script count toward its budget.
 
 local host = ...
 local error, getmetatable, ipairs, loadstring, next = error, getmetatable, ipairs, loadstring, next
@@ -18,7 +18,7 @@ local foreach = table.foreach
 local create, resume, wrap = coroutine.create, coroutine.resume, coroutine.wrap
 local ended, charge, where = host.ended, host.charge, host.where
 
--- Sealed tables: what each stands for. The table that a script holds is empty and stays so.
+-- Maps each read-only proxy table to its contents. The proxy that a script holds stays empty.
 local inside = {}
 
 local function refuse()
@@ -35,8 +35,8 @@ local function nonexistent(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end
 
--- Functions of the host, and some of these, return true and their results, or false and what went
--- wrong; a guard raises that.
+-- Host functions, and some functions below, return true and their results, or false and an error.
+-- `guard` wraps such a function so that it raises the error.
 local guard = host.guard
 
 local function guard_all(functions)
@@ -52,8 +52,8 @@ local function bad_argument(name, expected, ...)
   return false, "bad argument #1 to '" .. name .. "' (" .. expected .. " expected, got " .. got .. ")"
 end
 
--- Errors that a script must not survive: its budget or the memory of this interpreter is used up.
--- The text is the one with which Lua reports that; only the host raises userdata.
+-- Errors that a script must not catch: its budget or the interpreter's memory is exhausted.
+-- The string is Lua's own out-of-memory message. Only the host raises userdata.
 local null = host.null
 local function fatal(err)
   return ended() or (err == "not enough memory" and host.out_of_memory())
@@ -67,7 +67,7 @@ end
 
 local globals = {}
 
--- Only the host's writing scripts refuse what differs between replicas.
+-- Whether the script may write. Only then is nondeterministic table iteration rejected.
 local writes = false
 
 local function unordered(t)
@@ -125,7 +125,7 @@ function globals.setmetatable(t, ...)
   return setmetatable(t, ...)
 end
 
--- Objects are numbered in the order in which a script asks.
+-- `tostring` numbers objects in order of first use instead of printing their addresses.
 local numbers, count = nil, 0
 
 function globals.tostring(...)
@@ -192,7 +192,7 @@ function globals.load(reader, name)
   return compile(concat(pieces), name or "=(load)")
 end
 
--- The collector runs when the host says; nobody can watch it.
+-- Only the host runs the garbage collector, and scripts cannot observe it.
 function globals.collectgarbage(what)
   if what == "step" then return false end
   return 0
@@ -206,7 +206,7 @@ end
 globals.tonumber = toll(tonumber, "texts")
 globals.unpack = toll(unpack, "unpacked")
 
--- Coroutines get a count of instructions of their own; making one costs the difference.
+-- Each coroutine has its own instruction counter, so creating one is charged a full hook period.
 local function spend(steps)
   if charge(steps) then error("budget", 0) end
 end
@@ -269,7 +269,7 @@ for name, rate in pairs {byte = "results", char = "results", format = "results",
   text[name] = toll(string[name], rate)
 end
 
--- Where a pattern is followed by calls of the script, the loop is here.
+-- The loops of gmatch and gsub are written in Lua, because they return to script code per match.
 local both, scan, replace = host.patterns.both, host.patterns.scan, host.patterns.replace
 
 local function advance(place, ok, from, to, ...)
@@ -293,7 +293,7 @@ text.gmatch = guard(function(...)
 end)
 text.gfind = text.gmatch
 
--- What becomes of one match: a complaint or nil, the replacement or nil, where the match is.
+-- Handles one gsub match. Returns an error or nil, the replacement or nil, and the match's bounds.
 local function replaced(by, ok, from, to, ...)
   if not ok then return from end
   if not from then return nil end
@@ -343,7 +343,7 @@ globals.coroutine = seal(coroutines)
 globals.math = seal(merged(math, guard_all(host.math), {}))
 globals.os = seal(guard_all(host.os))
 for name, functions in pairs(host.libraries) do globals[name] = guard_all(functions) end
--- Nothing that is set in one instance lasts, so one is enough.
+-- cjson settings are reset for every script, so `cjson.new` returns the same instance.
 local json = globals.cjson
 for name in pairs(host.libraries) do globals[name] = seal(globals[name]) end
 function json.new() return globals.cjson end
@@ -368,7 +368,7 @@ end
 
 function api.error_reply(...)
   if not one_string(...) then return {err = "ERR wrong number or type of arguments"} end
-  -- It ends where C ends a text.
+  -- Truncate at the first NUL, like a C string.
   local message = (...):sub(1, ((...):find("\0", 1, true) or 0) - 1)
   message = message:gsub("^%-", ""):gsub("[\r\n]+$", "")
   if not message:find(" ", 1, true) then message = "ERR " .. message end
@@ -384,8 +384,8 @@ local world = setmetatable({}, sight)
 inside[world] = globals
 globals._G = world
 
--- Libraries of functions. While one registers its functions, it sees nothing but this world, in
--- which nothing changes from one time to the next.
+-- Function libraries. While a library registers its functions, it sees only a restricted
+-- environment that is identical on every load.
 
 local registered
 local lower, find, is_flag = string.lower, string.find, host.is_flag
@@ -501,7 +501,7 @@ loading_api = seal(setmetatable(loading_api, {__index = nonexistent}))
 local loading = {redis = loading_api, server = loading_api}
 setmetatable(loading, {__index = nonexistent})
 
--- Entering a script.
+-- Entry points that the host calls.
 
 local function trap(err)
   if fatal(err) then return err end
@@ -520,7 +520,7 @@ local function prepare(can_write)
   writes, numbers, count = can_write, nil, 0
 end
 
--- Lets a library register its functions: true and these, or false and the error.
+-- Runs a library's body. Returns true and the registered functions, or false and the error.
 local function enter(library)
   sight.__index, registered = loading, {callbacks = {}, list = {}}
   local ok, err = xpcall(library, trap)
@@ -536,7 +536,7 @@ local function load(library)
   return ok, ok and all.list or all
 end
 
--- A library is run anew for each call, so that nothing lasts in its local variables.
+-- The library's body is rerun for each call, so that no state persists in its local variables.
 local function call_function(library, name, keys, values)
   local ok, all = enter(library)
   if not ok then return false, all end

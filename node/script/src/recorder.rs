@@ -1,5 +1,4 @@
-//! Remembers what commands answered, so that a script can be run once more without running its
-//! commands twice.
+//! Records command replies, so that a script can be rerun without executing its commands twice.
 
 use std::ops::Range;
 
@@ -7,19 +6,19 @@ use quoris_engine::Args;
 use quoris_engine::scripting::Calls;
 use quoris_resp::Protocol;
 
-/// How many bytes of room for replies are kept from one script to the next.
+/// The buffer capacity that is retained from one script to the next.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// What commands have answered to a script.
+/// The RESP replies that a script has received, concatenated.
 #[derive(Default)]
 pub(crate) struct Record {
     replies: Vec<u8>,
-    /// Where each reply ends.
+    /// The end offset of each reply.
     ends: Vec<usize>,
 }
 
 impl Record {
-    /// Makes room for another script.
+    /// Empties the log for the next script.
     pub(crate) fn clear(&mut self) {
         self.replies.clear();
         self.replies.shrink_to(KEPT_BYTES_MAX);
@@ -28,15 +27,15 @@ impl Record {
     }
 }
 
-/// A script's way to the commands.
+/// Executes a script's commands and records their replies, or replays them during a rerun.
 pub(crate) struct Recorder<'c> {
     calls: &'c mut dyn Calls,
     record: &'c mut Record,
-    /// How many of them the present run has had.
+    /// The number of recorded replies that the current run has consumed.
     had: usize,
-    /// The script does not begin again, so that only what it has had before is remembered.
+    /// Whether this is the rerun. There is no third run, so new replies are not recorded.
     is_last: bool,
-    /// Bytes of all commands that have run.
+    /// The total size of the arguments of all executed commands.
     requested: usize,
     /// The script's memory limit in bytes. After more replies than this, it restarts in a fresh
     /// interpreter, where replies are not recorded. Its commands may total four times as much: published
@@ -45,18 +44,18 @@ pub(crate) struct Recorder<'c> {
 }
 
 impl<'c> Recorder<'c> {
-    /// For a script that begins; the record is empty.
+    /// Creates a recorder for a script's first run. `log` must be empty.
     pub(crate) fn new(calls: &'c mut dyn Calls, record: &'c mut Record, limit: usize) -> Self {
         Recorder { calls, record, had: 0, is_last: false, requested: 0, limit }
     }
 
-    /// The script begins again for the last time, and gets the same replies until it comes further
-    /// than before.
+    /// Starts the rerun. The script gets the recorded replies until it has consumed them all.
     pub(crate) fn rewind(&mut self) {
         (self.had, self.is_last) = (0, true);
     }
 
-    /// Where the reply of the next call is; nothing if the script has had too many bytes.
+    /// Executes or replays the next command, and returns the range to pass to [`Self::reply`].
+    /// Returns `None` if the request or reply size limit is exceeded.
     pub(crate) fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Option<Range<usize>> {
         let start = self.had.checked_sub(1).map_or(0, |last| self.record.ends[last]);
         if self.had == self.record.ends.len() {

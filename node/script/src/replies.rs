@@ -1,4 +1,4 @@
-//! Lua values as replies.
+//! Converts Lua values to RESP replies.
 //!
 //! Source: <https://redis.io/docs/latest/develop/programmability/lua-api/#data-type-conversion>.
 
@@ -8,26 +8,25 @@ use quoris_resp::{Protocol, Writer};
 
 use crate::meter::{Ending, Meter};
 
-/// How deep tables may be nested: enough for every reader, and no danger to the stack.
+/// The maximum nesting depth of tables in a reply, which protects the stack.
 const DEPTH_MAX: usize = 128;
 
-/// What a script returned, as a reply.
+/// Writes a script's return value as a reply.
 pub(crate) struct Returned<'w, 'o> {
     pub reply: &'w mut Writer<'o>,
-    /// What the script chose with `redis.setresp`: how booleans look.
+    /// The protocol selected with `redis.setresp`, which determines how booleans are converted.
     pub protocol: Protocol,
-    /// What pays for it: a table that stands in many places is said as often.
+    /// Charged for every value, because a table that is referenced many times is written each time.
     pub meter: &'w Meter,
-    /// Where in the output it begins.
+    /// The output offset at which the reply starts.
     pub mark: usize,
-    /// Who counts the errors in it.
+    /// Notified of error replies, for the error statistics.
     pub calls: &'w dyn Calls,
 }
 
-/// Why there is no reply.
 pub(crate) enum Unsayable {
     TooDeep,
-    /// The script's budget is used up.
+    /// The script exhausted its step budget or its memory limit.
     TooMuch,
     Lua(mlua::Error),
 }
@@ -61,8 +60,8 @@ impl Returned<'_, '_> {
         Ok(())
     }
 
-    /// A table is a status, an error or one of RESP3's types if it has the field for that,
-    /// otherwise an array up to the first nil.
+    /// Writes a table as an error, a status or a RESP3 type if it has the corresponding field, and
+    /// otherwise as an array up to the first nil.
     fn table(&mut self, table: &Table, depth: usize) -> Said {
         if let Some(text) = string(table, "err")? {
             self.text(b'-', &text.as_bytes());
@@ -117,7 +116,7 @@ impl Returned<'_, '_> {
         Ok(())
     }
 
-    /// Keys and values of a table, or its keys only.
+    /// Writes a table's keys and values as a map, or only its keys as a set.
     fn pairs(&mut self, table: &Table, is_map: bool, depth: usize) -> Said {
         let begun = self.reply.open();
         let mut len = 0;
@@ -137,7 +136,8 @@ impl Returned<'_, '_> {
         Ok(())
     }
 
-    /// A status or an error, which are texts of C's to Redis: they end with a zero.
+    /// Writes a status or error line. Redis treats these as C strings, so the text ends at the
+    /// first NUL.
     fn text(&mut self, kind: u8, text: &[u8]) {
         self.line(kind, text.split(|byte| *byte == 0).next().unwrap_or_default());
     }
@@ -156,7 +156,8 @@ impl Returned<'_, '_> {
         }
     }
 
-    /// The format has three letters; blanks make up for missing ones, as in Redis.
+    /// Writes a verbatim string. The format is truncated or padded with spaces to three bytes, as
+    /// in Redis.
     fn verbatim(&mut self, format: &[u8], text: &[u8]) {
         let mut letters = [b' '; 3];
         letters.iter_mut().zip(format).for_each(|(letter, given)| *letter = *given);
@@ -167,12 +168,12 @@ impl Returned<'_, '_> {
     }
 }
 
-/// Whether the table of an error is one that a command gave the script.
+/// Returns whether an error table came from a command, so that the error has already been counted.
 pub(crate) fn is_known(error: &Table) -> bool {
     matches!(error.raw_get("ignore_error_stats_update"), Ok(Value::Boolean(true)))
 }
 
-/// A field that is a string.
+/// Returns the field `name` if it is a string.
 pub(crate) fn string(table: &Table, name: &str) -> Result<Option<LuaString>> {
     Ok(match table.raw_get(name)? {
         Value::String(text) => Some(text),
@@ -184,11 +185,11 @@ fn one_line(text: &[u8]) -> Vec<u8> {
     text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()
 }
 
-/// Two to the 63rd: the least number that is too large for an integer.
+/// 2^63, the smallest number that is too large for an `i64`.
 const I64_END: f64 = -(i64::MIN as f64);
 
-/// A number without its fraction; what no integer can hold is the least one, as the machines that
-/// Redis runs on have it.
+/// Truncates `number` to an integer. NaN and out-of-range values become `i64::MIN`, as in Redis on
+/// x86-64.
 fn truncated(number: f64) -> i64 {
     if number.is_nan() || !(-9.3e18..I64_END).contains(&number) { i64::MIN } else { number as i64 }
 }

@@ -1,7 +1,8 @@
-//! The functions of `string` that could keep the interpreter busy without executing instructions.
+//! Metered replacements for the `string` functions that could run for a long time without executing
+//! Lua instructions.
 //!
-//! Where a function calls back into the script, what it needs of patterns is here and its loop is in
-//! the prelude, since the interpreter cannot be entered again from here.
+//! Functions that call back into the script have their loop in the prelude and only the matching
+//! here, because the interpreter cannot be reentered from this code.
 
 use std::rc::Rc;
 
@@ -19,23 +20,23 @@ const FUNCTIONS: &[(&str, Native)] = &[
     ("rep", rep),
 ];
 
-/// What the prelude makes `gmatch` and `gsub` of.
+/// The primitives from which the prelude builds `gmatch` and `gsub`.
 const PARTS: &[(&str, Native)] = &[("both", both), ("scan", scan), ("replace", replace)];
 
-/// A pattern without these is looked for as it is.
+/// A pattern without any of these characters is searched for literally.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
 
-/// The functions that scripts call.
+/// Returns the functions that scripts call.
 pub(crate) fn functions(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     library(lua, meter, FUNCTIONS)
 }
 
-/// The functions that the prelude calls.
+/// Returns the functions that the prelude calls.
 pub(crate) fn parts(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     library(lua, meter, PARTS)
 }
 
-/// `string.rep`, whose size is judged before it is made.
+/// `string.rep`. The size of the result is checked before it is allocated.
 fn rep(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     let piece = text(args, 0, "rep")?;
     let times = usize::try_from(integer(args, 1, "rep")?).unwrap_or(0);
@@ -51,7 +52,7 @@ fn one(value: Value) -> MultiValue {
     MultiValue::from_iter([value])
 }
 
-/// An argument as a string of Lua's, so that a long one is not copied.
+/// Returns an argument as a Lua string, which avoids copying a long one.
 fn string(lua: &Lua, args: &MultiValue, at: usize, function: &str) -> Answer<LuaString> {
     match args.get(at) {
         Some(Value::String(text)) => Ok(text.clone()),
@@ -59,7 +60,8 @@ fn string(lua: &Lua, args: &MultiValue, at: usize, function: &str) -> Answer<Lua
     }
 }
 
-/// Where to begin: argument `at` counts from 1, or from the end if it is negative.
+/// Converts the optional start position in argument `at` to a 0-based offset. The position is
+/// 1-based, or counts from the end if negative.
 fn place(args: &MultiValue, at: usize, function: &str, len: usize) -> Answer<usize> {
     if args.get(at).is_none_or(Value::is_nil) {
         return Ok(0);
@@ -102,7 +104,7 @@ fn is_true(value: Option<&Value>) -> bool {
     value.is_some_and(|value| !matches!(value, Value::Nil | Value::Boolean(false)))
 }
 
-/// Whether a pattern, which ends at a zero, means anything but itself.
+/// Returns whether the pattern has a special character before its first NUL.
 fn is_special(pattern: &[u8]) -> bool {
     pattern.iter().take_while(|byte| **byte != 0).any(|byte| SPECIAL.contains(byte))
 }
@@ -134,7 +136,8 @@ fn captures(
     Ok(())
 }
 
-/// The name of a function and its arguments: the first two of these as strings.
+/// Takes a function's name followed by its arguments, and returns the first two arguments as
+/// strings.
 fn both(lua: &Lua, _: &Meter, args: &MultiValue) -> Answer {
     let name = text(args, 0, "?")?;
     let name = String::from_utf8_lossy(&name);
@@ -144,8 +147,8 @@ fn both(lua: &Lua, _: &Meter, args: &MultiValue) -> Answer {
     Ok(MultiValue::from_iter([Value::String(subject), Value::String(pattern)]))
 }
 
-/// Subject, pattern, where to begin, whether `^` anchors: the first match's beginning, its end and
-/// its captures; nothing if there is none.
+/// Takes a subject, a pattern, a start position and whether `^` anchors. Returns the start, end and
+/// captures of the first match, or no values.
 fn scan(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     let (subject, pattern) = (string(lua, args, 0, "scan")?, string(lua, args, 1, "scan")?);
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
@@ -159,7 +162,7 @@ fn scan(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     Ok(results)
 }
 
-/// `string.gsub` with a string for a replacement.
+/// `string.gsub` with a string replacement.
 fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     let (subject, pattern) = (string(lua, args, 0, "gsub")?, string(lua, args, 1, "gsub")?);
     let (subject, pattern) = (&*subject.as_bytes(), &*pattern.as_bytes());
@@ -191,7 +194,7 @@ fn replace(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     Ok(MultiValue::from_iter([out.into_value(lua)?, Value::Number(count as f64)]))
 }
 
-/// Appends the replacement of one match: `%1` is a capture, `%0` all of it.
+/// Appends the replacement for one match, expanding `%1` to a capture and `%0` to the whole match.
 fn expand(
     matcher: &Matcher<'_>,
     subject: &[u8],

@@ -1,11 +1,12 @@
-//! Makes Lua's own functions pay for what they do.
+//! Charges Lua's built-in functions to the script's step budget.
 //!
-//! A function of Lua's library is one instruction to the budget, however long the strings or tables
-//! are that it works on. A toll charges the budget before it calls one, and for its results after
-//! it. It calls it within its own frame, so that a complaint names the function and the place of the
-//! script, as without a toll; a function of Rust in between could do neither.
+//! A call of a built-in is a single instruction, regardless of the size of the strings or tables
+//! that it processes. The wrapper in this module charges for the arguments before the call and for
+//! the results after it. It calls the built-in's C function directly in its own frame, so that
+//! error messages have the same function name and script location as without the wrapper. An
+//! intermediate `mlua` function would lose both.
 
-#![expect(unsafe_code, reason = "a function of C is called in the frame of another")]
+#![expect(unsafe_code, reason = "calls a Lua C function directly in the wrapper's frame")]
 
 use std::ffi::{c_int, c_void};
 use std::rc::Rc;
@@ -14,28 +15,30 @@ use mlua::{Error, Function, Lua, Result, ffi};
 
 use crate::meter::{BYTES_PER_STEP, Meter};
 
-/// Bytes that are worth a step where each of them is worked on.
+/// Bytes per step for functions that process every byte of their input.
 const WORKED_BYTES_PER_STEP: usize = 8;
 
-/// What a function is charged for.
+/// What a built-in is charged for, in addition to its results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
 enum Rate {
-    /// Its results only.
+    /// Nothing else.
     Results = 0,
-    /// The strings that it gets.
+    /// The size of its string arguments.
     Texts = 1,
-    /// Elements between the second argument and the end of the table.
+    /// The elements from the position in the second argument to the end of the table (`insert`,
+    /// `remove`).
     Moved = 2,
-    /// Elements between the third argument and the fourth, or the end of the table.
+    /// The elements from the third argument to the fourth, or to the end of the table (`concat`).
     Joined = 3,
-    /// Putting the table in order.
+    /// `n log n` for a table of `n` elements (`sort`).
     Sorted = 4,
     /// Like `Results`, after checking the range of `unpack` for overflow.
     Unpacked = 5,
 }
 
-/// `native`, a function of C without upvalues, which charges `meter` at the rate called `rate`.
+/// Wraps `native`, a C function without upvalues, so that it charges `meter` according to the named
+/// cost model.
 pub(crate) fn toll(lua: &Lua, meter: &Rc<Meter>, native: Function, rate: &str) -> Result<Function> {
     let rate = match rate {
         "results" => Rate::Results,
@@ -44,11 +47,11 @@ pub(crate) fn toll(lua: &Lua, meter: &Rc<Meter>, native: Function, rate: &str) -
         "joined" => Rate::Joined,
         "sorted" => Rate::Sorted,
         "unpacked" => Rate::Unpacked,
-        _ => return Err(Error::runtime("no such rate")),
+        _ => return Err(Error::runtime("unknown cost model")),
     };
     let meter = Rc::as_ptr(meter).cast_mut().cast::<c_void>();
     // SAFETY: exactly one value is on the stack, and it becomes the first upvalue of the closure
-    // that replaces it; the second is the meter, which lives as long as the interpreter.
+    // that replaces it. The second upvalue is the meter, which lives as long as the interpreter.
     unsafe {
         lua.exec_raw(native, |state| {
             ffi::lua_pushlightuserdata(state, meter);
@@ -58,12 +61,12 @@ pub(crate) fn toll(lua: &Lua, meter: &Rc<Meter>, native: Function, rate: &str) -
     }
 }
 
-/// Calls the function in its first upvalue.
+/// Calls the built-in in its first upvalue and charges for it.
 ///
-/// No value with a destructor lives in here, since errors jump across this frame.
+/// No value with a destructor may live in this frame, because Lua errors jump across it.
 unsafe extern "C-unwind" fn tolled(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua calls this with a valid state; the upvalues are those that `toll` has made. The
-    // function does not ask for upvalues, so that it can run as if it had been called itself.
+    // SAFETY: Lua calls this with a valid state and the upvalues that `wrap_metered` set. The
+    // built-in uses no upvalues, so it can run in this frame as if Lua had called it.
     unsafe {
         let Some(native) = ffi::lua_tocfunction(state, ffi::lua_upvalueindex(1)) else { return 0 };
         let meter = &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast::<Meter>();
@@ -90,7 +93,7 @@ unsafe extern "C-unwind" fn tolled(state: *mut ffi::lua_State) -> c_int {
 /// # Safety
 /// The stack holds the arguments of the call. A Lua error may leave the function.
 unsafe fn unpack_range_overflows(state: *mut ffi::lua_State) -> bool {
-    // SAFETY: as the caller promises; an index past the last argument is acceptable to Lua.
+    // SAFETY: the caller guarantees the arguments. Lua accepts an index past the last argument.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         let len = ffi::lua_objlen(state, 1) as ffi::lua_Integer;
@@ -100,12 +103,12 @@ unsafe fn unpack_range_overflows(state: *mut ffi::lua_State) -> bool {
     }
 }
 
-/// What a call costs before it has results.
+/// Returns the steps to charge before the call. `cost_model` is a [`CostModel`] discriminant.
 ///
 /// # Safety
-/// The arguments of a call are what is on the stack.
+/// The stack must hold the arguments of the call.
 unsafe fn price(state: *mut ffi::lua_State, rate: i32) -> i64 {
-    // SAFETY: see above; an index behind the last argument is that of no value, which is allowed.
+    // SAFETY: the caller guarantees the arguments. Lua accepts an index past the last argument.
     unsafe {
         let last = ffi::lua_gettop(state);
         let len = || ffi::lua_objlen(state, 1) as i64;
@@ -133,14 +136,14 @@ unsafe fn price(state: *mut ffi::lua_State, rate: i32) -> i64 {
     }
 }
 
-/// The bytes of the strings between two places of the stack.
+/// Returns the total length of the strings at stack indices `first..=last`.
 ///
 /// # Safety
-/// There are values at these places.
+/// The indices must be valid.
 unsafe fn texts(state: *mut ffi::lua_State, first: c_int, last: c_int) -> usize {
     let mut bytes = 0;
     for at in first..=last {
-        // SAFETY: see above; only the length of strings is asked for.
+        // SAFETY: the caller guarantees valid indices, and only the lengths of strings are read.
         unsafe {
             if ffi::lua_type(state, at) == ffi::LUA_TSTRING {
                 bytes += ffi::lua_objlen(state, at);

@@ -1,18 +1,19 @@
-//! Replies as Lua values.
+//! Converts RESP replies to Lua values.
 //!
-//! Replies are pushed onto Lua's stack as they are read, without anything in between: a script gets
-//! one for every command that it calls.
+//! A script gets a reply for every command that it calls, so replies are pushed onto the Lua stack
+//! as they are parsed, without an intermediate representation.
 //!
 //! Source: <https://redis.io/docs/latest/develop/programmability/lua-api/#data-type-conversion>.
 
-#![expect(unsafe_code, reason = "values are pushed onto Lua's own stack")]
+#![expect(unsafe_code, reason = "pushes values with the raw Lua C API")]
 
 use std::ffi::{CStr, c_int};
 
 use mlua::ffi::{self, lua_State};
 use mlua::{Lua, Result, Value};
 
-/// The table that stands for an error.
+/// Returns the error table `{err = text}`, marked so that it is not counted again in the error
+/// statistics.
 pub(crate) fn error(lua: &Lua, text: &[u8]) -> Result<Value> {
     let table = lua.create_table_with_capacity(0, 2)?;
     table.raw_set("err", Value::String(lua.create_string(text)?))?;
@@ -20,13 +21,13 @@ pub(crate) fn error(lua: &Lua, text: &[u8]) -> Result<Value> {
     Ok(Value::Table(table))
 }
 
-/// Pushes the table that stands for an error.
+/// Pushes the same table as [`error`].
 ///
 /// # Safety
-/// The state is valid. An error of Lua's may leave the function: no frame above it up to Lua may
+/// The state must be valid. The function may raise a Lua error, so no frame between it and Lua may
 /// hold a value with a destructor.
 pub(crate) unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
-    // SAFETY: as the caller promises; there is room for what is pushed.
+    // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         ffi::lua_createtable(state, 0, 2);
@@ -37,23 +38,21 @@ pub(crate) unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
     }
 }
 
-/// Pushes a string.
-///
 /// # Safety
-/// As for [`push_error`], and there is room for it.
+/// Same as for [`push_error`], and the stack must have space for one more value.
 pub(crate) unsafe fn push_string(state: *mut lua_State, text: &[u8]) {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees a valid state and stack space.
     unsafe { ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len()) };
 }
 
-/// Pushes the value of the reply at the start of `rest`, which the engine wrote, and moves `rest`
-/// behind it; false if it is an error.
+/// Pushes the reply at the start of `rest`, which must be valid RESP from the engine, and advances
+/// `rest` past it. Returns false if the reply is an error.
 ///
 /// # Safety
-/// As for [`push_error`].
+/// Same as for [`push_error`].
 pub(crate) unsafe fn push_reply(state: *mut lua_State, rest: &mut &[u8]) -> bool {
     let is_fine = rest.first() != Some(&b'-');
-    // SAFETY: as the caller promises.
+    // SAFETY: `push` has the same requirements as this function.
     unsafe { push(state, rest) };
     is_fine
 }
@@ -62,7 +61,8 @@ pub(crate) unsafe fn push_reply(state: *mut lua_State, rest: &mut &[u8]) -> bool
 /// As for [`push_error`].
 unsafe fn push(state: *mut lua_State, rest: &mut &[u8]) {
     let (kind, line) = next_line(rest);
-    // SAFETY: as the caller promises; each value finds room, and tables hold what is on top.
+    // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space
+    // for each value.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         match kind {
@@ -90,12 +90,12 @@ unsafe fn push(state: *mut lua_State, rest: &mut &[u8]) {
     }
 }
 
-/// A table with one field, whose value `push` pushes.
+/// Pushes a table with the single field `name`, whose value `push` pushes.
 ///
 /// # Safety
 /// As for [`push_error`].
 unsafe fn single(state: *mut lua_State, name: &CStr, push: impl FnOnce()) {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees a valid state and has reserved the stack space.
     unsafe {
         ffi::lua_createtable(state, 0, 1);
         push();
@@ -106,7 +106,7 @@ unsafe fn single(state: *mut lua_State, name: &CStr, push: impl FnOnce()) {
 /// # Safety
 /// As for [`push_error`].
 unsafe fn array(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees a valid state and has reserved space for the table.
     unsafe {
         ffi::lua_createtable(state, len, 0);
         for place in 1..=len {
@@ -119,7 +119,7 @@ unsafe fn array(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
 /// # Safety
 /// As for [`push_error`].
 unsafe fn map(state: *mut lua_State, pairs: c_int, rest: &mut &[u8]) {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         ffi::lua_createtable(state, 0, pairs);
@@ -134,7 +134,7 @@ unsafe fn map(state: *mut lua_State, pairs: c_int, rest: &mut &[u8]) {
 /// # Safety
 /// As for [`push_error`].
 unsafe fn set(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         ffi::lua_createtable(state, 0, len);
@@ -149,7 +149,7 @@ unsafe fn set(state: *mut lua_State, len: c_int, rest: &mut &[u8]) {
 /// # Safety
 /// As for [`push_error`].
 unsafe fn verbatim(state: *mut lua_State, bytes: &[u8]) {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees a valid state, and `luaL_checkstack` reserves the stack space.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         ffi::lua_createtable(state, 0, 2);
@@ -160,7 +160,8 @@ unsafe fn verbatim(state: *mut lua_State, bytes: &[u8]) {
     }
 }
 
-/// The type byte and the line behind it. A command that sends no reply reads as null.
+/// Consumes one line and returns its type byte and the rest of it. A command that sends no reply
+/// reads as null.
 fn next_line<'a>(rest: &mut &'a [u8]) -> (u8, &'a [u8]) {
     let Some(end) = rest.iter().position(|byte| *byte == b'\r') else { return (b'_', b"") };
     let (line, behind) = rest.split_at(end);
@@ -175,12 +176,12 @@ fn bulk<'a>(line: &[u8], rest: &mut &'a [u8]) -> &'a [u8] {
 }
 
 fn integer(line: &[u8]) -> i64 {
-    quoris_resp::parse_i64(line).expect("the engine writes integers")
+    quoris_resp::parse_i64(line).expect("the engine writes valid integers")
 }
 
 fn double(line: &[u8]) -> f64 {
     match line {
         b"nan" | b"-nan" => f64::NAN,
-        _ => quoris_resp::parse_double(line).expect("the engine writes doubles"),
+        _ => quoris_resp::parse_double(line).expect("the engine writes valid doubles"),
     }
 }

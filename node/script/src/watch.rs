@@ -1,5 +1,5 @@
-//! Watches a script at counted instructions: takes steps off its budget, lets it pause, and collects
-//! garbage where that happens while it runs.
+//! The Lua count hook, which runs every [`HOOK_PERIOD`] instructions. It charges the budget, lets a
+//! fiber yield, and collects garbage in a dedicated interpreter.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -10,16 +10,20 @@ use crate::machine::script_place;
 use crate::meter::{Meter, PERIOD};
 use crate::pauses::Pauses;
 
-/// How much a script may allocate in all before that counts as work. One that comes this far has an
-/// interpreter of its own on every replica, whatever the shared one held already.
+/// How many bytes a script may allocate in total before allocations are charged as steps. A script
+/// that gets this far runs in a dedicated interpreter on every replica, whatever the shared one
+/// already contained.
 const FREE_BYTES: usize = 256 << 20;
 
-/// What watches the scripts of one interpreter.
+/// The state of one interpreter's count hook.
 pub(crate) struct Watch {
     meter: Rc<Meter>,
     pauses: RefCell<Option<Rc<Pauses>>>,
+    /// The memory usage that triggers the next garbage collection.
     collect_at: Cell<usize>,
+    /// The memory usage at the previous hook call.
     held: Cell<usize>,
+    /// The total growth in memory usage during this script.
     allocated: Cell<usize>,
 }
 
@@ -34,15 +38,15 @@ impl Watch {
         }
     }
 
-    /// Has the interpreter call it. Each script begins its count of instructions anew, with
-    /// [`Entrance::restart_count`](crate::entrance::Entrance::restart_count).
+    /// Installs the hook. The instruction count is reset for each script by
+    /// [`Invoker::reset_hook_count`](crate::invoke::Invoker::reset_hook_count).
     pub(crate) fn start(self: &Rc<Self>, lua: &Lua) -> Result<()> {
         let watch = Rc::clone(self);
         let every = HookTriggers::new().every_nth_instruction(PERIOD);
         lua.set_global_hook(every, move |lua, _| watch.look(lua))
     }
 
-    /// A script begins, in an interpreter that holds so many bytes.
+    /// Resets the state for a new script. `used_bytes` is the interpreter's current memory usage.
     pub(crate) fn begin(&self, pauses: Option<Rc<Pauses>>, held: usize) {
         self.pauses.replace(pauses);
         self.collect_at.set(self.collect_threshold());
@@ -51,7 +55,7 @@ impl Watch {
     }
 
     fn look(&self, lua: &Lua) -> Result<VmState> {
-        // A pause may last, so nothing is borrowed meanwhile.
+        // Clone the handle so that no `RefCell` borrow is held while the fiber is suspended.
         let pauses = self.pauses.borrow().clone();
         if pauses.is_some_and(|pauses| pauses.tick(PERIOD.into())) {
             self.meter.kill(script_place(lua, 0));
@@ -70,7 +74,8 @@ impl Watch {
         self.meter.memory_limit.get() / 2
     }
 
-    /// Takes account of memory, where that is a function of the script.
+    /// Charges for allocations and collects garbage. Only valid in a dedicated interpreter, whose
+    /// memory usage is deterministic.
     fn weigh(&self, lua: &Lua) -> Result<()> {
         let grown = lua.used_memory().saturating_sub(self.held.get());
         self.allocated.set(self.allocated.get() + grown);

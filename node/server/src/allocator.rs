@@ -1,28 +1,27 @@
-//! The node's allocator: jemalloc with size classes eight bytes apart.
+//! The global allocator: jemalloc with size classes spaced eight bytes apart.
 //!
-//! An entry of the keyspace is one small allocation, so classes eight bytes
-//! apart save memory (`JEMALLOC_SYS_WITH_LG_QUANTUM` in `.cargo/config.toml`).
-//! But jemalloc then aligns to eight bytes only, unless it is asked for more,
-//! while `tikv_jemallocator` takes sixteen for granted and does not ask. Hash
-//! tables read sixteen aligned bytes at a time: they would fault.
+//! Each keyspace entry is one small allocation, so an 8-byte quantum saves memory
+//! (`JEMALLOC_SYS_WITH_LG_QUANTUM` in `.cargo/config.toml`). With that quantum jemalloc guarantees
+//! only 8-byte alignment unless the caller requests more, but `tikv_jemallocator` assumes 16 and
+//! does not request it. Hash tables use aligned 16-byte loads and would fault.
 //!
-//! A class whose size is a multiple of sixteen begins every block at one, since
-//! its blocks lie side by side from the start of a page; and all classes above
-//! 64 bytes are such. So sixteen is had by rounding sizes up, without asking,
-//! which would be slower: Lua wants it for everything.
+//! Blocks of a size class are laid out contiguously from the start of a page, so a class whose size
+//! is a multiple of 16 yields 16-byte-aligned blocks. All classes above 64 bytes qualify. This
+//! wrapper therefore obtains 16-byte alignment by rounding the size up. That is faster than an
+//! explicit alignment request, which matters because Lua needs this alignment for every allocation.
 
-#![expect(unsafe_code, reason = "an allocator is an unsafe trait")]
+#![expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout};
 
 use tikv_jemallocator::Jemalloc;
 
-/// What jemalloc is told at its start, where it looks for it: a thread keeps more of what it frees for
-/// its next allocations. At `maxmemory` it frees as many entries at a time as a turn of the loop brings.
+/// Options that jemalloc reads from this symbol at startup. They enlarge the thread cache, because
+/// eviction at `maxmemory` frees as many entries at once as a batch of commands allocates.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static SETTINGS: &[u8; 52] = b"lg_tcache_nslots_mul:4,tcache_nslots_small_max:4000\0";
 
-/// The alignment that a size can give.
+/// The alignment, in bytes, that is obtained by rounding the size up.
 const ALIGN_OF_SIZE: usize = 16;
 
 /// Keeps glibc's `malloc`, which only glibc itself uses here, to one arena. Otherwise it reserves 64 MiB
@@ -35,33 +34,33 @@ pub fn limit_libc_arenas() {
     }
 }
 
-/// jemalloc, asked for every alignment that its quantum does not give.
+/// Wraps jemalloc so that it honors 16-byte alignment despite its 8-byte quantum.
 pub struct Allocator;
 
-/// A layout whose alignment jemalloc will see, or has without seeing it. It
-/// depends on the layout alone, so a block is freed as it was allocated.
+/// Replaces a request for 16-byte alignment with a size that implies it. The result depends only on
+/// `layout`, so a block is freed with the layout it was allocated with.
 #[inline]
 fn visible(layout: Layout) -> Layout {
     if layout.align() != ALIGN_OF_SIZE {
         return layout;
     }
     let size = visible_size(layout, layout.size());
-    // Only a size that cannot be allocated anyway cannot be rounded.
+    // Rounding fails only for sizes that are too large to allocate anyway.
     Layout::from_size_align(size, align_of::<u64>()).unwrap_or(layout)
 }
 
-/// The size for which a block with this alignment is asked for.
+/// Returns the size to request for a block of `size` bytes with the alignment of `layout`.
 #[inline]
 fn visible_size(layout: Layout, size: usize) -> usize {
     if layout.align() == ALIGN_OF_SIZE { size.next_multiple_of(ALIGN_OF_SIZE) } else { size }
 }
 
-// SAFETY: every call is handed to jemalloc with the same size and an alignment
-// that gives one at least as strict, or with a size that does, the same for a
-// block's allocation, growth and release.
+// SAFETY: every call is forwarded to jemalloc, either unchanged or with a rounded-up size that
+// implies the requested alignment. Allocation, reallocation and deallocation of a block apply the
+// same adjustment.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises hold for the stricter layout as well.
+        // SAFETY: the caller's guarantees also hold for the adjusted layout.
         unsafe { Jemalloc.alloc(visible(layout)) }
     }
 
@@ -71,12 +70,12 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the block was allocated with `visible(layout)`.
+        // SAFETY: the block was allocated with `adjusted_layout(layout)`.
         unsafe { Jemalloc.dealloc(block, visible(layout)) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the block was allocated with `visible(layout)`.
+        // SAFETY: the block was allocated with `adjusted_layout(layout)`.
         unsafe { Jemalloc.realloc(block, visible(layout), visible_size(layout, size)) }
     }
 }
@@ -85,7 +84,7 @@ unsafe impl GlobalAlloc for Allocator {
 mod tests {
     use super::*;
 
-    /// Several blocks at once: the first of a page would be aligned by chance.
+    /// Allocates several blocks, because the first block of a page is always aligned.
     fn blocks(layout: Layout) -> [*mut u8; 8] {
         // SAFETY: the size is not zero.
         [(); 8].map(|()| unsafe { Allocator.alloc_zeroed(layout) })

@@ -7,21 +7,23 @@ pub use quoris_engine::REDIS_VERSION;
 
 use crate::replay::Replay;
 
-/// What the command line asks for.
+/// The action selected by the command line.
 #[derive(Debug)]
 pub enum Invocation {
     /// Run a node.
     Run(Box<Config>),
-    /// Print this and be done.
+    /// Print this text and exit (`--help`, `--version`).
     Print(String),
-    /// Make a state of the past, for `cluster-cli`.
+    /// Replay the archived log for point-in-time recovery; invoked by `cluster-cli restore`.
     Replay(Replay),
 }
 
-/// Reads the arguments behind the program's name, and the variables of its environment.
+/// Parses the arguments (without the program name) and the environment variables. Flags override
+/// `QUORIS_CONF_*` variables.
 ///
 /// # Errors
-/// [`ConfigError`], one line for the standard error; the exit status should not be zero.
+/// Returns a [`ConfigError`] if the configuration file is unreadable or a directive is invalid. Its
+/// message is a single line intended for stderr.
 pub fn parse(
     arguments: &[String],
     variables: &[(String, String)],
@@ -49,7 +51,7 @@ pub fn parse(
 }
 
 fn version() -> String {
-    format!("quoris-node {} (speaks as Redis {REDIS_VERSION})\n", env!("CARGO_PKG_VERSION"))
+    format!("quoris-node {} (compatible with Redis {REDIS_VERSION})\n", env!("CARGO_PKG_VERSION"))
 }
 
 #[cfg(test)]
@@ -98,7 +100,7 @@ mod tests {
         assert!(found(&["--replay", "slots.rdb"]).contains("replay"));
         assert!(found(&["no-such.conf"]).starts_with("no-such.conf: cannot read"));
         assert_eq!(found(&["--port"]), "command line: port: wrong number of arguments");
-        let stray = "command line: '-p' is neither a file in front nor a --directive, see --help";
+        let stray = "command line: unexpected argument '-p': expected a configuration file followed by --directive flags, see --help";
         assert_eq!(found(&["-p", "7000"]), stray);
     }
 }

@@ -46,7 +46,7 @@ impl DescriptorBudget {
     /// Raises the process's limit as far as `config` needs and the system allows, and divides it.
     ///
     /// # Errors
-    /// [`TooFewDescriptors`].
+    /// Returns [`TooFewDescriptors`] if the limit leaves no descriptor for clients.
     pub fn reserve(config: &Config) -> Result<Self, TooFewDescriptors> {
         let nodes = usize::from(config.nodes());
         let budget = Self::acquire(nodes, config.admin_port() > 0, config.maxclients());
@@ -56,7 +56,7 @@ impl DescriptorBudget {
         Ok(budget)
     }
 
-    /// The budget after trying to make room for `maxclients` clients on every node.
+    /// Returns the budget after trying to raise the limit to fit `maxclients` clients per node.
     pub(crate) fn with_maxclients(self, maxclients: usize) -> Self {
         Self::acquire(self.nodes, self.admin > 0, maxclients)
     }

@@ -1,5 +1,5 @@
-//! Why a node could not start: one line that names the file, the directive or the port, and says
-//! what to do.
+//! Startup errors. Each message is one line that names the file, directive or port and, where
+//! possible, the fix.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,87 +10,79 @@ use quoris_consensus::GroupError;
 use quoris_gateway::{BadUsers, CannotListen, TlsError};
 use quoris_storage::{IdentityError, MetaError};
 
-/// Why a node could not start.
+/// The reason a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The data directory was refused.
+    /// The data directory failed validation.
     #[error(transparent)]
     Directory(#[from] IdentityError),
-    /// The metadata was refused.
+    /// The metadata store could not be opened.
     #[error(transparent)]
     Meta(#[from] MetaError),
-    /// `bind` names something that is no address.
+    /// A value of `bind` is not a valid address.
     #[error("bind: {0:?} is not an address; use addresses of this machine, or * for all")]
     Bind(String),
-    /// An address cannot be opened.
+    /// A client listener could not be bound.
     #[error(transparent)]
     Listen(#[from] CannotListen),
-    /// There cannot be such users as it was told of.
+    /// The configured ACL users are invalid.
     #[error(transparent)]
     Users(#[from] BadUsers),
-    /// Clients cannot be served by TLS.
+    /// The TLS configuration for clients is invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The node does not know what it belongs to.
+    /// The node's cluster membership record could not be loaded.
     #[error(transparent)]
     Formation(#[from] FormationError),
-    /// The secret of the bus cannot be used.
+    /// The cluster bus secret is unreadable or malformed.
     #[error("cluster-secret-file {path}: {problem}", path = path.display())]
     Secret {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         problem: String,
     },
-    /// The bus cannot be opened.
+    /// The cluster bus listener could not be bound.
     #[error("cluster-port {}: cannot listen at {address}: {source}; choose another with --cluster-port", address.port())]
     Bus {
-        /// The address.
         address: SocketAddr,
-        /// The operating system's answer.
         source: io::Error,
     },
-    /// The file that a new node finds in its directory cannot be taken in.
-    #[error("{path}: cannot take it in: {problem}; write it anew without that, or move it away to start with nothing", path = path.display())]
+    /// The RDB or AOF file in a new node's data directory could not be imported.
+    #[error("{path}: import failed: {problem}; regenerate the file without the offending data, or \
+     move it away to start empty", path = path.display())]
     Dump {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         problem: String,
     },
-    /// The topology's group cannot start.
-    #[error("{dir}: cannot start the topology: {source}", dir = dir.display())]
+    /// The topology group failed to start.
+    #[error("{dir}: cannot start the topology group: {source}", dir = dir.display())]
     Topology {
         /// The data directory.
         dir: PathBuf,
-        /// What the group says.
         source: GroupError,
     },
-    /// The shard's group cannot start.
+    /// The shard's Raft group failed to start.
     #[error("{dir}: cannot start the shard: {source}", dir = dir.display())]
     Shard {
         /// The data directory.
         dir: PathBuf,
-        /// What the group says.
         source: GroupError,
     },
-    /// The newest snapshot is damaged, and the log does not reach back to another.
+    /// The newest snapshot is corrupt, and the log does not reach back to an older one.
     #[error("{problem}. Nothing was deleted. {remedy}")]
     Gap {
-        /// Which file, and what is wrong.
+        /// The affected file and the kind of corruption.
         problem: String,
-        /// What brings the data back.
+        /// Recovery instructions for the operator.
         remedy: String,
     },
-    /// Somebody has stopped the node before it had read its data.
-    #[error("stopped while it was reading its data")]
+    /// The node was asked to stop before it finished loading.
+    #[error("stopped while loading data")]
     Stopped,
-    /// The operating system refused something that a node cannot do without.
+    /// A required operating system call failed.
     #[error("cannot {doing}: {source}")]
     System {
-        /// What was attempted, as a verb phrase.
+        /// The failed operation, as a verb phrase.
         doing: &'static str,
-        /// The operating system's answer.
         source: io::Error,
     },
 }

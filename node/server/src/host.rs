@@ -1,16 +1,16 @@
-//! A host: one process with the nodes that it runs.
+//! A host: one process that runs one or more nodes.
 //!
-//! A node by itself lives on the main thread. Several live on a thread each and share nothing but the
-//! process; the main thread starts them and looks after them:
+//! A single node runs on the main thread. Multiple nodes run on one thread each and share no state;
+//! the main thread supervises them:
 //!
-//! - A node that fails, or that cannot start, is started again a little later, as a supervisor would do
-//!   with a process. The others do not notice.
-//! - A node that was told to stop by a client stays down until the process is started again.
-//! - A signal stops them one after the other, so that each can hand its leadership over, also to those
-//!   behind it.
-//! - The process ends when no node runs any more. Then its exit status tells of a failure, if there was one.
+//! - A node that fails or cannot start is restarted after a delay. The other nodes are unaffected.
+//! - A node that a client shut down stays down until the process restarts.
+//! - SIGTERM and SIGINT stop the nodes one at a time, so that each can transfer leadership,
+//!   possibly to a node of this host that stops later.
+//! - The process exits when no node is running. The exit status is nonzero if a node failed.
 //!
-//! A panic is a defect, and memory is not to be trusted after one. It ends the process with all nodes.
+//! A panic indicates a bug and may leave inconsistent state in memory, so it terminates the process
+//! with all its nodes.
 
 mod nodes;
 
@@ -36,10 +36,11 @@ use crate::logging::Logging;
 use crate::process::{Arena, SystemProcess};
 use crate::{Node, StartError, SystemClock, SystemEntropy, permissions};
 
-/// Runs all nodes that the configuration asks for, until none is left.
+/// Runs all configured nodes until the last one has stopped.
 ///
 /// # Errors
-/// Why a node could not start, if no other runs.
+/// Returns an error if process-wide setup fails, or if a node fails to start while no other node is
+/// running.
 pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     let descriptors = DescriptorBudget::reserve(&config)?;
     descriptors.limit_maxclients(&mut config);
@@ -56,12 +57,12 @@ pub fn run(mut config: Config, logging: &Logging) -> anyhow::Result<Exit> {
     } else {
         Nodes::run(configs, logging, &board, descriptors)
     };
-    // The last lines say why it has ended.
+    // Flush the last log records, which give the reason for the exit.
     telling.into_iter().for_each(telemetry::Telling::finish);
     outcome
 }
 
-/// Begins to send what the process logs and measures, if somebody is to have it.
+/// Starts the OTLP exporter if `otlp-endpoint` is set.
 fn tell_collector(
     config: &Config,
     logging: &Logging,
@@ -77,22 +78,24 @@ fn tell_collector(
         secret: || SystemEntropy.next_id(),
     };
     let telling = telemetry::tell(endpoint, origin, feed.clone(), board.clone());
-    Ok(Some(telling.context("start the thread that speaks to the collector")?))
+    Ok(Some(telling.context("failed to start the OTLP exporter thread")?))
 }
 
-/// Shows to those who run the process how its nodes are.
+/// Starts the admin HTTP server (dashboard, metrics and health checks).
 fn open_admin(config: &Config, board: &Board, descriptors: usize) -> anyhow::Result<()> {
     let port = config.admin_port();
     let addresses = addresses_of(config).map_err(StartError::Bind)?;
     let bound =
         quoris_admin::serve(&addresses, port, board, descriptors, || SystemEntropy.next_id());
     let addresses = bound.with_context(|| format!("listen on admin-port {port}"))?;
-    tracing::info!(?addresses, "dashboard, metrics and health are served");
+    tracing::info!(?addresses, "admin server is listening");
     Ok(())
 }
 
-/// Runs a node on this thread, and again if it is to be restarted. Once it runs, `when_ready` is called,
-/// and it stops when what `stop` returns completes.
+/// Runs a node on the calling thread, restarting it whenever it exits with `Exit::Restart`.
+///
+/// Calls `on_ready` after each start. The node shuts down when the future returned by `stop`
+/// completes.
 fn run_node<S: Future<Output = ()> + 'static>(
     config: &Config,
     (process, board): (SystemProcess, &Board),
@@ -135,7 +138,7 @@ fn run_node<S: Future<Output = ()> + 'static>(
             if exit != Exit::Restart {
                 return Ok(exit);
             }
-            // To its operator it is the same process, which has not forgotten `CONFIG SET`.
+            // An in-process restart preserves `CONFIG SET` changes.
             config.clone_from(&gateway.config.borrow());
         }
     })
@@ -162,7 +165,7 @@ fn open_world(config: &Config) -> Result<World<Tcp>, StartError> {
     })
 }
 
-/// Completes at SIGTERM or SIGINT.
+/// Completes on SIGTERM or SIGINT.
 async fn terminated() {
     use tokio::signal::unix::{SignalKind, signal};
     let both = || -> io::Result<_> {

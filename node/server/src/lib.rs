@@ -1,14 +1,24 @@
-//! A node in one piece: reads its configuration, opens what it needs of the world, and puts the parts
-//! together.
+//! The `quoris-node` server: loads the configuration and wires the components of a node together.
 //!
 //! ```text
-//! gateway   what clients touch                  ──►  shard, cluster
+//! gateway   client connections and commands     ──►  shard, cluster
 //! shard     one replica of one shard            ──►  engine, consensus, storage; cluster
-//! cluster   who the others are, and who leads   ──►  topology, consensus
+//! cluster   membership, leaders and routing     ──►  topology, consensus
 //! ```
 //!
-//! [`Node`] is a plain value that starts them in their order and takes them down again. The [host]
-//! gives it the real [world](quoris_world::World), and the simulation another one.
+//! [`Node`] starts these components in dependency order and shuts them down. It does all I/O
+//! through an environment (clock, entropy, disk, network): the [host] supplies the real one, and
+//! the simulation a deterministic one.
+//!
+//! ```
+//! use quoris_server::cli::{self, Invocation};
+//!
+//! let arguments = ["--port".to_owned(), "7000".to_owned()];
+//! let Ok(Invocation::Run(config)) = cli::parse(&arguments, &[]) else {
+//!     panic!("invalid arguments");
+//! };
+//! assert_eq!(config.port(), 7000);
+//! ```
 
 pub mod cli;
 pub mod descriptors;

@@ -1,11 +1,11 @@
-//! Where log lines go: text or JSON, to a file or to the standard output.
+//! Log output: text or JSON, written to a file or stdout.
 //!
-//! With `otlp-endpoint` they also go to whoever sends them there.
+//! If `otlp-endpoint` is set, records are also queued for the OTLP exporter.
 //!
-//! A thread of its own writes them: a disk that is busy, or a terminal that nobody reads, must not keep
-//! a node from its clients. Lines that nobody takes are dropped once too many of them wait.
+//! A dedicated thread writes the lines, so that a slow disk or a blocked terminal cannot stall a
+//! node. Lines are dropped when that thread's queue is full.
 //!
-//! The subscriber is the process's, so only the binary starts it; nodes merely log.
+//! The `tracing` subscriber is process-wide, so only the binary installs it.
 
 mod forward;
 
@@ -24,31 +24,29 @@ use tracing_subscriber::{Layer as _, Registry, fmt, reload};
 
 use self::forward::Forward;
 
-/// The prefix of our own crates' targets.
+/// The `tracing` target prefix of the Quoris crates.
 const OURS: &str = "quoris";
 
-/// Where openraft tells of every single attempt to reach a node that is gone, a hundred times a second.
-/// That it is lost is an event, and logged once.
+/// The openraft targets that log every failed attempt to reach a peer, up to 100 times per second.
+/// Quoris logs the loss of a peer once, as an event.
 const REPETITIVE: [&str; 3] =
     ["openraft::core::heartbeat", "openraft::engine::handler", "openraft::replication"];
 
-/// Why logging could not start; one line.
+/// The reason logging could not be initialized.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     /// The log file cannot be opened.
     #[error("logfile: cannot open '{}': {source}", path.display())]
     Open {
-        /// The file.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// Somebody started logging before.
-    #[error("logging was started twice")]
+    /// A global subscriber is already installed.
+    #[error("logging is already initialized")]
     Twice,
 }
 
-/// Changes the level of a log that is running.
+/// A handle for changing the log level at runtime and for reaching the OTLP export queue.
 #[derive(Clone, Debug)]
 pub struct Logging {
     filter: reload::Handle<Targets, Registry>,
@@ -56,24 +54,25 @@ pub struct Logging {
 }
 
 impl Logging {
-    /// Starts the process's log as `logfile`, `log-format` and `loglevel` say. What is returned with it
-    /// has the last lines written when it is dropped.
+    /// Installs the global subscriber according to `logfile`, `log-format` and `loglevel`. Dropping
+    /// the returned guard flushes buffered lines.
     ///
     /// # Errors
-    /// [`LoggingError`], if the file cannot be opened or the process logs already.
+    /// Returns a [`LoggingError`] if the log file cannot be opened or a subscriber is already
+    /// installed.
     pub fn start(config: &Config) -> Result<(Logging, WorkerGuard), LoggingError> {
         let (subscriber, logging, written) = build(config)?;
         tracing::subscriber::set_global_default(subscriber).map_err(|_| LoggingError::Twice)?;
         Ok((logging, written))
     }
 
-    /// Puts another `loglevel` into effect.
+    /// Applies a new `loglevel`.
     pub fn set_level(&self, level: LogLevel) {
-        // It fails only if the subscriber is gone, and then there is nothing to filter.
+        // Reloading fails only if the subscriber has been dropped.
         let _ = self.filter.reload(targets(level));
     }
 
-    /// What is to be sent to a collector, if there is one.
+    /// Returns the OTLP export queue, or `None` if `otlp-endpoint` is not set.
     pub fn feed(&self) -> Option<&Feed> {
         self.feed.as_ref()
     }
@@ -98,8 +97,8 @@ fn build(config: &Config) -> Result<Built<impl Subscriber + Send + Sync>, Loggin
     Ok((subscriber, Logging { filter: handle, feed }, written))
 }
 
-/// Our own lines at the level asked for; those of libraries only where they are as grave as a
-/// warning, or if everything is asked for.
+/// Builds the filter for `level`. Dependencies are logged one level less verbosely than the Quoris
+/// crates.
 fn targets(level: LogLevel) -> Targets {
     let (ours, theirs) = match level {
         LogLevel::Debug => (LevelFilter::TRACE, LevelFilter::DEBUG),
@@ -137,7 +136,7 @@ mod tests {
     use super::{LogLevel, build};
     use quoris_config::Config;
 
-    /// Lines of a log to a file, as JSON.
+    /// Runs `write` with a JSON log file and returns the parsed lines.
     fn lines(flags: &[&str], write: impl FnOnce(&super::Logging)) -> Vec<serde_json::Value> {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("log");

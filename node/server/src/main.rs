@@ -1,4 +1,4 @@
-//! The binary `quoris-node`: reads the command line, starts the log, and runs the nodes.
+//! The `quoris-node` binary: parses the command line, initializes logging and runs the nodes.
 
 mod allocator;
 
@@ -28,7 +28,7 @@ fn main() -> ExitCode {
         Ok(Exit::Shutdown | Exit::Restart) => ExitCode::SUCCESS,
         Ok(Exit::Failed) => ExitCode::FAILURE,
         Err(error) => {
-            // If nobody can read it, the exit status remains.
+            // If stderr is closed, the exit status still reports the failure.
             let _ = writeln!(std::io::stderr(), "quoris-node: {error:#}");
             ExitCode::FAILURE
         }
@@ -43,12 +43,12 @@ fn start() -> anyhow::Result<Exit> {
     let config = match cli::parse(&arguments, &variables.collect::<Vec<_>>())? {
         Invocation::Run(config) => config,
         Invocation::Print(text) => {
-            std::io::stdout().write_all(text.as_bytes()).context("print")?;
+            std::io::stdout().write_all(text.as_bytes()).context("failed to write to stdout")?;
             return Ok(Exit::Shutdown);
         }
         Invocation::Replay(replay) => {
             let replayed = serde_json::to_string(&replay.run(&(Arc::new(RealDisk) as _))?)?;
-            writeln!(std::io::stdout(), "{replayed}").context("print")?;
+            writeln!(std::io::stdout(), "{replayed}").context("failed to write to stdout")?;
             return Ok(Exit::Shutdown);
         }
     };

@@ -1,7 +1,8 @@
-//! A node: starts its parts, runs until it is to stop, and takes them down again.
+//! Node lifecycle: starts the components in order, runs until a stop is requested, and shuts them
+//! down.
 //!
-//! A node is a plain value; a process may hold many. It lives on one thread, inside a
-//! `LocalSet` or a local runtime.
+//! A node has no global state, so a process can run many. Each node is confined to one thread and
+//! must run inside a `LocalSet` or a local runtime.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -44,10 +45,12 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node. It answers clients on return, and before that if it has much to read.
+    /// Starts a node, which is serving clients when this returns. A node with a large data set
+    /// already accepts connections while it loads.
     ///
     /// # Errors
-    /// [`StartError`], with what to do about it.
+    /// Returns a [`StartError`] if the configuration is invalid, a port cannot be bound, or the
+    /// stored data cannot be loaded.
     pub async fn start<T: Transport>(config: Config, world: &World<T>) -> Result<Node, StartError> {
         Self::start_with_bus_limit(config, world, consensus::UNAUTHENTICATED_MAX).await
     }
@@ -149,17 +152,18 @@ impl Node {
         Ok(Node { gateway, addresses, tasks, bus })
     }
 
-    /// What all its parts share.
+    /// Returns the gateway, which also gives access to the shard and the cluster state.
     pub fn gateway(&self) -> &Rc<Gateway> {
         &self.gateway
     }
 
-    /// Where clients connect to.
+    /// Returns the addresses of the client listeners.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Runs until the node is to stop, hands leadership over, and takes everything down.
+    /// Runs until a stop is requested, then shuts all components down. A graceful shutdown first
+    /// transfers leadership.
     pub async fn run(mut self) -> Exit {
         let mut stopped = self.gateway.stopped();
         // The sender lives as long as the node.
@@ -168,7 +172,7 @@ impl Node {
         let timing = self.gateway.cluster().timing();
         if exit == Exit::Shutdown {
             self.gateway.finish_archive().await;
-            // Whether somebody takes over or not, this node stops.
+            // The node stops even if the leadership transfer fails.
             let cluster = self.gateway.cluster();
             let _ = tokio::time::timeout(timing.handover_timeout(), cluster.hand_over_all()).await;
             cluster.name_successor().await;
@@ -201,7 +205,7 @@ fn warn_of_lost_writes<T: Transport>(world: &World<T>) {
     }
 }
 
-/// What the node belongs to, and its way to the others.
+/// Loads the node's cluster membership and creates the connection pool for its peers.
 fn know_cluster<T: Transport>(
     config: &Config,
     options: ClusterOptions,
@@ -222,14 +226,15 @@ fn know_cluster<T: Transport>(
     Ok((cluster, peers))
 }
 
-/// Keeps this node in office while it is busy. The simulation has no threads.
+/// Creates the background heartbeat sender, which preserves leadership while the node thread is
+/// busy. Returns `None` in the simulation, which has no threads.
 fn pulse_of(gateway: &Gateway, peers: &Peers, offload: Offload) -> Option<Pulse> {
     let config = gateway.config.borrow();
     let pulse = || Pulse::new(peers, timing_of(&config), config.engine_stall_timeout());
     (offload == Offload::Threads).then(pulse)
 }
 
-/// The content of `cluster-secret-file`, without the white space around it.
+/// Reads `cluster-secret-file`, if configured, and trims surrounding whitespace.
 fn told_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>, StartError> {
     let Some(path) = config.cluster_secret_file() else { return Ok(None) };
     let refused = |problem: String| StartError::Secret { path: path.to_owned(), problem };
@@ -239,7 +244,7 @@ fn told_secret(config: &Config, disk: &dyn Disk) -> Result<Option<Secret>, Start
     secret.map(Some).ok_or_else(|| refused("not a line of visible ASCII characters".to_owned()))
 }
 
-/// The data directory, and the files of Redis that a new node looks for in it.
+/// Returns the data directory and the Redis RDB and AOF files that a new node imports from it.
 fn directory(gateway: &Gateway) -> (PathBuf, RedisFiles) {
     let config = gateway.config.borrow();
     let files = RedisFiles {
@@ -281,8 +286,8 @@ async fn start_shard(
     })
 }
 
-/// How a node gets its shard's state back. Any snapshot of the shard that is not older than the log
-/// will do, because all of its nodes have the same log.
+/// Returns instructions for recovering the shard's state. All replicas share one log, so a snapshot
+/// from any of them works if the local log reaches back to it.
 fn remedy(gateway: &Gateway, dir: &Path) -> String {
     let cluster = gateway.cluster();
     let (topology, me) = (cluster.topology(), cluster.formation().me());

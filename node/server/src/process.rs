@@ -1,4 +1,5 @@
-//! The process that a node in production runs in.
+//! The production implementation of [`Process`]: memory, CPU and disk statistics from jemalloc and
+//! `/proc`.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -13,40 +14,40 @@ use rustix::process::{Resource, getrlimit};
 use crate::descriptors::DescriptorBudget;
 use crate::logging::Logging;
 
-/// What jemalloc counts active memory in.
+/// The page size in which jemalloc reports active memory.
 const PAGE_BYTES: u64 = 4096;
 
-/// A process on Linux, whose allocator is jemalloc.
+/// A node's view of a Linux process that uses jemalloc.
 #[derive(Clone, Debug)]
 pub struct SystemProcess {
     logging: Logging,
-    /// Where the node's memory is from, so that what belongs to the process, or to other nodes in it, does
-    /// not count towards its `maxmemory`.
+    /// The node's own arena. It keeps allocations of the process and of other nodes from counting
+    /// toward this node's `maxmemory`.
     arena: Option<Arena>,
-    /// How many nodes there are in the process.
+    /// The number of nodes in the process.
     nodes: usize,
     pub(crate) descriptors: DescriptorBudget,
 }
 
-/// A part of the allocator that counts for itself.
+/// A jemalloc arena, which has its own allocation statistics.
 #[derive(Clone, Copy, Debug)]
 pub struct Arena(u32);
 
 impl Arena {
-    /// One that nobody uses; nothing if the allocator has no more.
+    /// Creates an arena, or returns `None` if jemalloc cannot.
     pub fn create() -> Option<Arena> {
         use tikv_jemalloc_ctl::{Access as _, AsName as _};
         b"arenas.create\0".name().read().ok().map(Arena)
     }
 
-    /// Lets what this thread allocates come from here.
+    /// Makes the calling thread allocate from this arena.
     fn enter(self) {
         use tikv_jemalloc_ctl::{Access as _, AsName as _};
-        // If it cannot be, the node's figures are too small, and nothing else is wrong.
+        // On failure the node merely underreports its memory usage.
         let _ = b"thread.arena\0".name().write(self.0);
     }
 
-    /// One of its figures.
+    /// Reads the statistic `stats.arenas.<index>.<name>`, or returns 0 if it is unavailable.
     fn count(self, what: &str) -> u64 {
         use tikv_jemalloc_ctl::{Access as _, AsName as _};
         let name = format!("stats.arenas.{}.{what}\0", self.0);
@@ -56,8 +57,8 @@ impl Arena {
 }
 
 impl SystemProcess {
-    /// What a node whose thread is the calling one says of the process, which runs as many `nodes` and
-    /// whose log is `logging`.
+    /// Creates the process view for one of `nodes` nodes. Must be called on the node thread, which
+    /// it binds to `arena`.
     pub fn of_node(
         logging: Logging,
         arena: Option<Arena>,
@@ -69,8 +70,8 @@ impl SystemProcess {
         process
     }
 
-    /// What a thread has to call whose allocations are the node's: data that it reads from a snapshot
-    /// counts towards `maxmemory` like any other.
+    /// Returns a thread start hook that binds the thread to the node's arena, so that data loaded
+    /// by a background thread (such as a snapshot) counts toward `maxmemory`.
     pub fn adopt_thread(&self) -> impl Fn() + Send + Sync + use<> {
         let arena = self.arena;
         move || arena.into_iter().for_each(Arena::enter)
@@ -104,7 +105,7 @@ impl Process for SystemProcess {
 
     fn allocated(&self) -> u64 {
         use tikv_jemalloc_ctl::{epoch, stats};
-        // The figures are those of the last advance; without one they are merely older.
+        // Advancing the epoch refreshes jemalloc's statistics; on failure they are only stale.
         let _ = epoch::advance();
         match self.arena {
             Some(arena) => arena.count("small.allocated") + arena.count("large.allocated"),
@@ -137,7 +138,8 @@ impl Process for SystemProcess {
 
     fn cpu(&self) -> CpuUse {
         let (thread_user, thread_system) = ticks("/proc/thread-self/stat");
-        // The other threads are not told apart by their nodes.
+        // Background threads cannot be attributed to a node, so with several nodes only the node
+        // thread is counted.
         let is_shared = self.nodes > 1;
         let whole = if is_shared { "/proc/thread-self/stat" } else { "/proc/self/stat" };
         let (user, system) = ticks(whole);
@@ -168,7 +170,7 @@ impl Process for SystemProcess {
 
     fn allocator_report(&self) -> Option<String> {
         use tikv_jemalloc_ctl::{arenas, epoch, stats, version};
-        // The figures are those of the last advance; without one they are merely older.
+        // Advancing the epoch refreshes jemalloc's statistics; on failure they are only stale.
         let _ = epoch::advance();
         let mut report = format!("jemalloc {}\n", version::read().unwrap_or_default());
         let _ = writeln!(report, "arenas: {}", arenas::narenas::read().unwrap_or(0));
@@ -187,8 +189,8 @@ impl Process for SystemProcess {
 
     fn allocate_tightly(&self, is_on: bool) {
         use tikv_jemalloc_ctl::{Access as _, AsName as _};
-        // The thread's cache hands out what was freed last, the arena a place in its oldest page that has
-        // one. If it cannot be, nothing is gained and nothing is wrong.
+        // The thread cache returns the most recently freed block, whereas the arena fills its
+        // oldest page that has room. A failure only makes defragmentation ineffective.
         let _ = b"thread.tcache.enabled\0".name().write(!is_on);
     }
 
@@ -196,8 +198,8 @@ impl Process for SystemProcess {
         use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas};
         let count = arenas::narenas::read().unwrap_or(0);
         for arena in 0..count {
-            // Pages that may not be kept at all are given back at once. An arena that nobody has
-            // used refuses, and has none.
+            // A decay time of zero releases dirty pages immediately. The call fails for an unused
+            // arena, which has no pages to release.
             let name = format!("arena.{arena}.dirty_decay_ms\0");
             let decay = name.as_bytes().name();
             let kept: Result<isize, _> = decay.read();
@@ -209,7 +211,7 @@ impl Process for SystemProcess {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "to stop the node's thread is the purpose")]
+    #[expect(clippy::disallowed_methods, reason = "the caller intends to block the node thread")]
     fn sleep(&self, time: Duration) {
         std::thread::sleep(time);
     }
@@ -268,7 +270,7 @@ fn disk_under(directory: &Path) -> Option<DiskUse> {
     Some(DiskUse { total: bytes(disk.f_blocks), free: bytes(disk.f_bavail) })
 }
 
-/// The number behind `name` in a file of `name: number kB` lines.
+/// Returns the value of `name` in a file of `name: number kB` lines, or 0 if it is missing.
 fn kilobytes(path: &str, name: &str) -> u64 {
     let text = fs::read_to_string(path).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
@@ -276,16 +278,17 @@ fn kilobytes(path: &str, name: &str) -> u64 {
     number.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// Linux counts processor time in hundredths of a second for every program.
+/// The unit of CPU times in `/proc` (`USER_HZ` is 100).
 const TICK: Duration = Duration::from_millis(10);
 
-/// User and system time in a `stat` file.
+/// Reads the user and system CPU time from a `/proc` `stat` file.
 fn ticks(path: &str) -> (Duration, Duration) {
     let text = fs::read_to_string(path).unwrap_or_default();
     ticks_of(&text).unwrap_or_default()
 }
 
-/// The name of the program, in brackets, may hold anything; twelve fields behind it are the times.
+/// Parses `utime` and `stime`, the 12th and 13th fields after the parenthesized command name. The
+/// name may contain spaces and parentheses.
 fn ticks_of(stat: &str) -> Option<(Duration, Duration)> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace().skip(11);

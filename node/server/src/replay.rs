@@ -21,7 +21,7 @@ use quoris_storage::{
 };
 use serde::Serialize;
 
-/// Written at once.
+/// The size at which buffered snapshot data is written out.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// How much log after the target time is searched for migrations; bounds the tolerated clock skew.
@@ -30,7 +30,7 @@ const LOOKAHEAD_MS: u64 = 60_000;
 /// The arguments of `--replay`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
-    /// The file of the shard in a backup.
+    /// The shard's snapshot file in the backup.
     pub backup: PathBuf,
     /// `archive-dir`.
     pub archive: PathBuf,
@@ -97,8 +97,9 @@ impl Replay {
     /// Runs the replay, with the whole state of the shard in memory.
     ///
     /// # Errors
-    /// If the backup is unreadable or newer than the target time, or the result cannot be written.
-    /// Problems of the archive are reported in [`Replayed::problem`].
+    /// Returns an error if the backup is unreadable or newer than the target time, or if the result
+    /// cannot be written. Gaps and corruption in the archive are recorded in the [`ReplayReport`]
+    /// instead.
     pub fn run(&self, disk: &Arc<dyn Disk>) -> anyhow::Result<Replayed> {
         let backup = SnapshotFile::open(&**disk, &self.backup)?;
         let mut state = match &self.new_shard {
@@ -208,7 +209,7 @@ fn logged_config(payload: &[u8]) -> Option<&[u8]> {
     rest.splitn(2, |byte| *byte == b'\n').nth(1)?.strip_suffix(b"\r\n")
 }
 
-/// A shard without a node.
+/// The shard state being rebuilt, without Raft or networking.
 struct State {
     engine: Engine,
     /// The last applied entry.

@@ -1,6 +1,6 @@
-//! The clock and the randomness of the operating system, as a node in production has them.
+//! The production [`Clock`] and [`Entropy`], backed by the operating system.
 //!
-//! Invariant: nothing else reads a clock of the day or draws a random number.
+//! Invariant: no other code reads the wall clock or obtains random numbers from the system.
 
 use quoris_world::{Clock, Entropy};
 
@@ -9,7 +9,7 @@ use quoris_world::{Clock, Entropy};
 pub struct SystemClock;
 
 impl SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "this is the node's clock")]
+    #[expect(clippy::disallowed_methods, reason = "this is the production implementation of Clock")]
     fn since_epoch() -> std::time::Duration {
         let now = std::time::SystemTime::now();
         now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
@@ -35,18 +35,18 @@ impl Clock for SystemClock {
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
         // SAFETY: `time` is valid for writes, and the call keeps no pointer to it.
         let status = unsafe { libc::clock_gettime(CLOCK, &raw mut time) };
-        assert_eq!(status, 0, "the kernel has a boot clock");
+        assert_eq!(status, 0, "clock_gettime failed");
         std::time::Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
     }
 }
 
-/// The operating system's random numbers.
+/// The operating system's random number generator.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
     fn next_u64(&self) -> u64 {
         use rand::TryRngCore as _;
-        rand::rngs::OsRng.try_next_u64().expect("the operating system has randomness")
+        rand::rngs::OsRng.try_next_u64().expect("the system random number generator failed")
     }
 }

@@ -1,4 +1,5 @@
-//! What operators and client libraries ask a node, over a connection.
+//! Administrative commands: `CLIENT`, `CONFIG`, `INFO`, `SLOWLOG`, `MONITOR`, `DEBUG` and
+//! `COMMAND`.
 
 mod support;
 
@@ -6,10 +7,10 @@ use std::collections::BTreeSet;
 
 use support::{Client, with_node};
 
-/// The lines of an INFO reply behind its length.
+/// Sends `INFO` and returns the lines of the reply.
 async fn info(client: &mut Client, sections: &str) -> Vec<String> {
     client.send(format!("INFO {sections}\r\n").as_bytes()).await;
-    let text = client.bulk().await;
+    let text = client.read_bulk().await;
     text.split("\r\n").map(str::to_owned).collect()
 }
 
@@ -58,16 +59,16 @@ fn errors_are_those_of_redis() {
             ("CLUSTER SAMPLES SINCE -1", "ERR value is out of range"),
             ("MONITOR x", "ERR wrong number of arguments for 'monitor' command"),
         ] {
-            client.line(request, &format!("-{expected}\r\n")).await;
+            client.assert_reply(request, &format!("-{expected}\r\n")).await;
         }
-        // Here nothing is kept.
+        // The event log is disabled in this test.
         client
-            .line(
+            .assert_reply(
                 "CLUSTER EVENTS since 5 COUNT 18446744073709551615",
                 "-ERR value is not an integer or out of range\r\n",
             )
             .await;
-        client.line("CLUSTER EVENTS since 5 COUNT 9223372036854775807", "*0\r\n").await;
+        client.assert_reply("CLUSTER EVENTS since 5 COUNT 9223372036854775807", "*0\r\n").await;
     });
 }
 
@@ -75,12 +76,12 @@ fn errors_are_those_of_redis() {
 fn a_client_describes_itself() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("CLIENT SETNAME me", "+OK\r\n").await;
-        client.line("CLIENT SETINFO lib-name lettuce", "+OK\r\n").await;
-        client.line("CLIENT NO-EVICT on", "+OK\r\n").await;
+        client.assert_reply("CLIENT SETNAME me", "+OK\r\n").await;
+        client.assert_reply("CLIENT SETINFO lib-name lettuce", "+OK\r\n").await;
+        client.assert_reply("CLIENT NO-EVICT on", "+OK\r\n").await;
         client.send(b"SELECT 3\r\nCLIENT INFO\r\n").await;
         client.expect("+OK\r\n").await;
-        let line = client.bulk().await;
+        let line = client.read_bulk().await;
         let names: Vec<_> =
             line.trim_end().split(' ').filter_map(|field| field.split('=').next()).collect();
         let redis = "id addr laddr fd name age idle flags db sub psub ssub multi watch qbuf \
@@ -105,18 +106,18 @@ fn a_client_describes_itself() {
 fn clients_are_listed_and_killed_by_what_they_are() {
     with_node(&[], async |gateway| {
         let mut first = Client::connect(&gateway).await;
-        first.line("CLIENT ID", ":1\r\n").await;
+        first.assert_reply("CLIENT ID", ":1\r\n").await;
         let mut second = Client::connect(&gateway).await;
-        second.line("CLIENT ID", ":2\r\n").await;
+        second.assert_reply("CLIENT ID", ":2\r\n").await;
         first.send(b"CLIENT LIST ID 2 99\r\n").await;
-        assert!(first.bulk().await.starts_with("id=2 "));
-        first.line("CLIENT KILL TYPE pubsub", ":0\r\n").await;
-        first.line("CLIENT KILL ID 2 MAXAGE 1000", ":0\r\n").await;
-        first.line("CLIENT KILL ID 2", ":1\r\n").await;
-        assert_eq!(second.end().await, "");
-        first.line("CLIENT KILL TYPE normal", ":0\r\n").await;
-        first.line("CLIENT KILL TYPE normal SKIPME no", ":1\r\n").await;
-        assert_eq!(first.end().await, "");
+        assert!(first.read_bulk().await.starts_with("id=2 "));
+        first.assert_reply("CLIENT KILL TYPE pubsub", ":0\r\n").await;
+        first.assert_reply("CLIENT KILL ID 2 MAXAGE 1000", ":0\r\n").await;
+        first.assert_reply("CLIENT KILL ID 2", ":1\r\n").await;
+        assert_eq!(second.read_to_end().await, "");
+        first.assert_reply("CLIENT KILL TYPE normal", ":0\r\n").await;
+        first.assert_reply("CLIENT KILL TYPE normal SKIPME no", ":1\r\n").await;
+        assert_eq!(first.read_to_end().await, "");
     });
 }
 
@@ -136,11 +137,11 @@ fn a_pause_holds_writes_back_until_it_ends() {
     with_node(&[], async |gateway| {
         let (mut one, mut other) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        one.line("CLIENT PAUSE 100000 WRITE", "+OK\r\n").await;
-        other.line("GET a", "$-1\r\n").await;
+        one.assert_reply("CLIENT PAUSE 100000 WRITE", "+OK\r\n").await;
+        other.assert_reply("GET a", "$-1\r\n").await;
         other.send(b"SET a 1\r\n").await;
-        one.line("GET a", "$-1\r\n").await;
-        one.line("CLIENT UNPAUSE", "+OK\r\n").await;
+        one.assert_reply("GET a", "$-1\r\n").await;
+        one.assert_reply("CLIENT UNPAUSE", "+OK\r\n").await;
         other.expect("+OK\r\n").await;
     });
 }
@@ -180,7 +181,7 @@ fn info_has_every_field_once_and_the_sections_asked_for() {
         };
         let few = info(&mut client, "keyspace CPU").await;
         assert_eq!(headings(&few), ["# CPU", "# Keyspace"]);
-        client.line("INFO nonsense", "$0\r\n\r\n").await;
+        client.assert_reply("INFO nonsense", "$0\r\n\r\n").await;
     });
 }
 
@@ -189,24 +190,24 @@ fn replicated_directives_change_by_an_entry_and_others_at_once() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let before = gateway.shard.counts.entries_proposed.get();
-        client.line("CONFIG SET maxclients 77 slowlog-max-len 3", "+OK\r\n").await;
+        client.assert_reply("CONFIG SET maxclients 77 slowlog-max-len 3", "+OK\r\n").await;
         assert_eq!(gateway.shard.counts.entries_proposed.get(), before);
         client
             .send(b"CONFIG SET hash-max-ziplist-entries 2 timeout 9\r\nHSET h a 1 b 2 c 3\r\n")
             .await;
         client.expect("+OK\r\n:3\r\n").await;
-        client.line("OBJECT ENCODING h", "$9\r\nhashtable\r\n").await;
-        client.line("HSET g a 1 b 2", ":2\r\n").await;
-        client.line("OBJECT ENCODING g", "$8\r\nlistpack\r\n").await;
+        client.assert_reply("OBJECT ENCODING h", "$9\r\nhashtable\r\n").await;
+        client.assert_reply("HSET g a 1 b 2", ":2\r\n").await;
+        client.assert_reply("OBJECT ENCODING g", "$8\r\nlistpack\r\n").await;
         client
-            .line(
+            .assert_reply(
                 "CONFIG GET maxcl* timeout hash-max-listpack-entries",
                 "*6\r\n$10\r\nmaxclients\r\n$2\r\n77\r\n$7\r\ntimeout\r\n$1\r\n9\r\n\
                  $25\r\nhash-max-listpack-entries\r\n$1\r\n2\r\n",
             )
             .await;
         client
-            .line(
+            .assert_reply(
                 "quoris.setting hash-max-listpack-entries 5",
                 "-ERR unknown command 'quoris.setting', with args beginning with: \
                  'hash-max-listpack-entries' '5' \r\n",
@@ -219,11 +220,11 @@ fn replicated_directives_change_by_an_entry_and_others_at_once() {
 fn a_password_counts_from_the_next_connection_on() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("CONFIG SET requirepass secret", "+OK\r\n").await;
-        client.line("PING", "+PONG\r\n").await;
+        client.assert_reply("CONFIG SET requirepass secret", "+OK\r\n").await;
+        client.assert_reply("PING", "+PONG\r\n").await;
         let mut stranger = Client::connect(&gateway).await;
-        stranger.line("PING", "-NOAUTH Authentication required.\r\n").await;
-        stranger.line("AUTH secret", "+OK\r\n").await;
+        stranger.assert_reply("PING", "-NOAUTH Authentication required.\r\n").await;
+        stranger.assert_reply("AUTH secret", "+OK\r\n").await;
     });
 }
 
@@ -231,13 +232,13 @@ fn a_password_counts_from_the_next_connection_on() {
 fn the_slow_log_keeps_words_but_no_secrets() {
     with_node(&["--slowlog-log-slower-than", "0"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SLOWLOG RESET", "+OK\r\n").await;
+        client.assert_reply("SLOWLOG RESET", "+OK\r\n").await;
         client.send(b"CONFIG SET requirepass secret\r\nAUTH secret\r\nSLOWLOG GET 2\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
-        // The reply, without what differs from run to run.
+        // The entry's ID, timestamp and duration vary between runs and are not compared.
         let mut seen = Vec::new();
         for _ in 0..2 + 4 + 2 * 2 {
-            seen.push(client.some_line().await);
+            seen.push(client.read_line().await);
         }
         assert_eq!(seen[0], "*2");
         assert_eq!(seen[1], "*6");
@@ -245,8 +246,8 @@ fn the_slow_log_keeps_words_but_no_secrets() {
     });
     with_node(&["--slowlog-log-slower-than", "-1"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("PING", "+PONG\r\n").await;
-        client.line("SLOWLOG LEN", ":0\r\n").await;
+        client.assert_reply("PING", "+PONG\r\n").await;
+        client.assert_reply("SLOWLOG LEN", ":0\r\n").await;
     });
 }
 
@@ -260,24 +261,24 @@ fn the_command_log_keeps_large_requests_and_replies() {
         client.expect("+OK\r\n$1\r\n1\r\n").await;
         client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$13\r\n1234567890123\r\nGET b\r\n").await;
         client.expect("+OK\r\n$13\r\n1234567890123\r\n").await;
-        client.line("GETDEL b", "$13\r\n1234567890123\r\n").await;
-        client.line("COMMANDLOG LEN large-request", ":1\r\n").await;
-        client.line("COMMANDLOG LEN LARGE-REPLY", ":2\r\n").await;
-        client.line("COMMANDLOG LEN slow", ":0\r\n").await;
+        client.assert_reply("GETDEL b", "$13\r\n1234567890123\r\n").await;
+        client.assert_reply("COMMANDLOG LEN large-request", ":1\r\n").await;
+        client.assert_reply("COMMANDLOG LEN LARGE-REPLY", ":2\r\n").await;
+        client.assert_reply("COMMANDLOG LEN slow", ":0\r\n").await;
         client.send(b"COMMANDLOG GET -1 large-request\r\n").await;
         let mut seen = Vec::new();
         for _ in 0..2 + 3 + 1 + 2 * 3 + 4 {
-            seen.push(client.some_line().await);
+            seen.push(client.read_line().await);
         }
         assert_eq!(seen[..3], ["*1", "*6", ":0"]);
         assert_eq!(seen[4..8], [":40", "*3", "$3", "SET"]);
-        client.line("COMMANDLOG RESET large-request", "+OK\r\n").await;
-        client.line("COMMANDLOG GET 1 large-request", "*0\r\n").await;
+        client.assert_reply("COMMANDLOG RESET large-request", "+OK\r\n").await;
+        client.assert_reply("COMMANDLOG GET 1 large-request", "*0\r\n").await;
         let types = "slow, large-request, large-reply";
         let error = format!("-ERR type should be one of the following: {types}\r\n");
-        client.line("COMMANDLOG LEN large", &error).await;
+        client.assert_reply("COMMANDLOG LEN large", &error).await;
         let error = "-ERR count should be greater than or equal to -1\r\n";
-        client.line("COMMANDLOG GET -2 slow", error).await;
+        client.assert_reply("COMMANDLOG GET -2 slow", error).await;
     });
 }
 
@@ -285,7 +286,7 @@ fn the_command_log_keeps_large_requests_and_replies() {
 fn a_monitor_sees_commands_and_no_secrets() {
     with_node(&[], async |gateway| {
         let mut monitor = Client::connect(&gateway).await;
-        monitor.line("MONITOR", "+OK\r\n").await;
+        monitor.assert_reply("MONITOR", "+OK\r\n").await;
         let mut client = Client::connect(&gateway).await;
         client.send(b"SELECT 2\r\nSET a \"x\\n\"\r\nCONFIG GET port\r\n").await;
         client.expect("+OK\r\n+OK\r\n").await;
@@ -296,13 +297,13 @@ fn a_monitor_sees_commands_and_no_secrets() {
             "\"AUTH\" \"(redacted)\"",
             "\"GET\" \"a\"",
         ] {
-            let line = monitor.some_line().await;
+            let line = monitor.read_line().await;
             let (_, words) = line.split_once("] ").expect("time, database and client come first");
             assert_eq!(words, expected);
         }
-        monitor.line("RESET", "+RESET\r\n").await;
+        monitor.assert_reply("RESET", "+RESET\r\n").await;
         client.send(b"PING\r\n").await;
-        monitor.line("PING", "+PONG\r\n").await;
+        monitor.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -311,23 +312,23 @@ fn debug_works_where_it_is_allowed() {
     with_node(&["--enable-debug-command", "local"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let zeros = "0".repeat(40);
-        client.line("DEBUG DIGEST", &format!("+{zeros}\r\n")).await;
+        client.assert_reply("DEBUG DIGEST", &format!("+{zeros}\r\n")).await;
         client.send(b"RPUSH l a b\r\nRPUSH m a b\r\nDEBUG DIGEST-VALUE l m none\r\n").await;
         client.expect(":2\r\n:2\r\n*3\r\n").await;
-        let (l, m) = (client.some_line().await, client.some_line().await);
+        let (l, m) = (client.read_line().await, client.read_line().await);
         assert_eq!(l, m);
         assert_ne!(l, format!("+{zeros}"));
         client.expect(&format!("+{zeros}\r\n")).await;
         client.send(b"DEBUG DIGEST\r\nDEBUG RELOAD\r\nDEBUG LOADAOF\r\nDEBUG DIGEST\r\n").await;
-        let before = client.some_line().await;
+        let before = client.read_line().await;
         client.expect("+OK\r\n+OK\r\n").await;
-        assert_eq!(client.some_line().await, before);
-        client.line("LRANGE l 0 -1", "*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
-        client.line("DEBUG SLEEP 0", "+OK\r\n").await;
-        client.line("DEBUG ERROR OOPS", "-OOPS\r\n").await;
-        client.line("DEBUG OBJECT none", "-ERR no such key\r\n").await;
+        assert_eq!(client.read_line().await, before);
+        client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
+        client.assert_reply("DEBUG SLEEP 0", "+OK\r\n").await;
+        client.assert_reply("DEBUG ERROR OOPS", "-OOPS\r\n").await;
+        client.assert_reply("DEBUG OBJECT none", "-ERR no such key\r\n").await;
         client
-            .line(
+            .assert_reply(
                 "DEBUG foo",
                 "-ERR unknown subcommand or wrong number of arguments for 'foo'. Try DEBUG HELP.\r\n",
             )
@@ -340,21 +341,21 @@ fn keys_of_requests_are_found() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client
-            .line(
+            .assert_reply(
                 "COMMAND GETKEYS zunionstore d 2 a b WEIGHTS 1 2",
                 "*3\r\n$1\r\nd\r\n$1\r\na\r\n$1\r\nb\r\n",
             )
             .await;
         client
-            .line(
+            .assert_reply(
                 "COMMAND GETKEYSANDFLAGS mget a b",
                 "*2\r\n*2\r\n$1\r\na\r\n*2\r\n+RO\r\n+access\r\n*2\r\n$1\r\nb\r\n*2\r\n+RO\r\n+access\r\n",
             )
             .await;
-        client.line("COMMAND INFO nope", "*1\r\n*-1\r\n").await;
-        client.line("COMMAND DOCS nope", "*0\r\n").await;
+        client.assert_reply("COMMAND INFO nope", "*1\r\n*-1\r\n").await;
+        client.assert_reply("COMMAND DOCS nope", "*0\r\n").await;
         client
-            .line("COMMAND LIST FILTERBY PATTERN *|rewrite", "*1\r\n$14\r\nconfig|rewrite\r\n")
+            .assert_reply("COMMAND LIST FILTERBY PATTERN *|rewrite", "*1\r\n$14\r\nconfig|rewrite\r\n")
             .await;
     });
 }
@@ -365,10 +366,10 @@ fn every_container_has_help() {
         let mut client = Client::connect(&gateway).await;
         for name in ["CLIENT", "COMMAND", "CONFIG", "DEBUG", "LATENCY", "MEMORY", "SLOWLOG"] {
             client.send(format!("{name} HELP\r\n").as_bytes()).await;
-            let count: usize = client.some_line().await[1..].parse().expect("an array");
+            let count: usize = client.read_line().await[1..].parse().expect("an array");
             let mut lines = Vec::new();
             for _ in 0..count {
-                lines.push(client.some_line().await);
+                lines.push(client.read_line().await);
             }
             let first = format!("+{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
             assert_eq!(lines[0], first);
@@ -390,11 +391,11 @@ fn waitaof_syncs_where_writes_do_not() {
     }
 }
 
-/// Makes a set that takes long to drop.
+/// Creates a set that is large enough to be freed lazily.
 async fn fill(client: &mut Client, key: &str) {
     for part in 0..40 {
         let members: String = (0..500).map(|n| format!(" member:{part}:{n}")).collect();
-        client.line(&format!("SADD {key}{members}"), ":500\r\n").await;
+        client.assert_reply(&format!("SADD {key}{members}"), ":500\r\n").await;
     }
 }
 
@@ -410,11 +411,11 @@ fn what_a_transaction_removes_is_freed_apart_like_anything_else() {
         ];
         for (at, (removal, said)) in removals.into_iter().enumerate() {
             fill(&mut client, "big").await;
-            client.line("MULTI", "+OK\r\n").await;
-            client.line(removal, "+QUEUED\r\n").await;
-            client.line("DEL big", "+QUEUED\r\n").await;
+            client.assert_reply("MULTI", "+OK\r\n").await;
+            client.assert_reply(removal, "+QUEUED\r\n").await;
+            client.assert_reply("DEL big", "+QUEUED\r\n").await;
             let behind = i32::from(removal.starts_with("SET"));
-            client.line("EXEC", &format!("*2\r\n{said}\r\n:{behind}\r\n")).await;
+            client.assert_reply("EXEC", &format!("*2\r\n{said}\r\n:{behind}\r\n")).await;
             let memory = info(&mut client, "memory").await;
             assert!(memory.contains(&format!("lazyfreed_objects:{}", at + 1)), "{removal}");
         }
@@ -426,10 +427,10 @@ fn big_values_that_were_removed_are_freed_apart_and_counted() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         fill(&mut client, "big").await;
-        client.line("SADD small member", ":1\r\n").await;
-        client.line("DEL big small", ":2\r\n").await;
+        client.assert_reply("SADD small member", ":1\r\n").await;
+        client.assert_reply("DEL big small", ":2\r\n").await;
         let memory = info(&mut client, "memory").await;
-        // Without threads, as here, nothing is ever pending.
+        // The test node frees inline, so no object is ever pending.
         assert!(memory.contains(&"lazyfree_pending_objects:0".to_owned()), "{memory:?}");
         assert!(memory.contains(&"lazyfreed_objects:1".to_owned()), "{memory:?}");
     });
@@ -439,10 +440,10 @@ fn big_values_that_were_removed_are_freed_apart_and_counted() {
 fn a_client_sees_what_it_has_sent_and_watches() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("WATCH a b a", "+OK\r\n").await;
-        client.line("PING", "+PONG\r\n").await;
+        client.assert_reply("WATCH a b a", "+OK\r\n").await;
+        client.assert_reply("PING", "+PONG\r\n").await;
         client.send(b"CLIENT INFO\r\n").await;
-        let line = client.bulk().await;
+        let line = client.read_bulk().await;
         for field in ["watch=2", "tot-net-in=32", "tot-net-out=12", "tot-cmds=2"] {
             assert!(line.split_ascii_whitespace().any(|one| one == field), "{field} in {line}");
         }
@@ -463,14 +464,14 @@ fn reads_that_do_not_touch_leave_the_idle_time_alone() {
             r#"RESTORE key 0 "\x00\x01v\x0a\x00\x91\x08\xce\xb2\x19\x38\x8a\xce" IDLETIME 1000"#;
         client.send(format!("{restore}\r\n").as_bytes()).await;
         client.expect("+OK\r\n").await;
-        client.line("CLIENT NO-TOUCH ON", "+OK\r\n").await;
+        client.assert_reply("CLIENT NO-TOUCH ON", "+OK\r\n").await;
         for line in ["GET key", "MGET key", "STRLEN key"] {
             client.send(format!("{line}\r\nOBJECT IDLETIME key\r\n").as_bytes()).await;
-            while !client.some_line().await.starts_with(":10") {}
+            while !client.read_line().await.starts_with(":10") {}
         }
-        client.line("TOUCH key", ":1\r\n").await;
+        client.assert_reply("TOUCH key", ":1\r\n").await;
         other.send(b"OBJECT IDLETIME key\r\n").await;
-        assert!(idle(other.some_line().await) < 1000);
+        assert!(idle(other.read_line().await) < 1000);
     });
 }
 
@@ -478,14 +479,14 @@ fn reads_that_do_not_touch_leave_the_idle_time_alone() {
 fn every_draw_is_another() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SADD set 0 1 2 3 4 5 6 7 8 9", ":10\r\n").await;
-        client.line("HSET hash 0 0 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9", ":10\r\n").await;
-        client.line("ZADD zset 0 0 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9", ":10\r\n").await;
+        client.assert_reply("SADD set 0 1 2 3 4 5 6 7 8 9", ":10\r\n").await;
+        client.assert_reply("HSET hash 0 0 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9", ":10\r\n").await;
+        client.assert_reply("ZADD zset 0 0 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9", ":10\r\n").await;
         for line in ["SRANDMEMBER set", "HRANDFIELD hash", "ZRANDMEMBER zset", "RANDOMKEY"] {
             client.send(format!("{line}\r\n").repeat(64).as_bytes()).await;
             let mut seen = BTreeSet::new();
             for _ in 0..64 {
-                seen.insert(client.bulk().await);
+                seen.insert(client.read_bulk().await);
             }
             let least = if line == "RANDOMKEY" { 3 } else { 6 };
             assert!(seen.len() >= least, "{line}: {seen:?}");
@@ -499,24 +500,24 @@ fn a_node_listens_where_it_is_told_to() {
         let mut client = Client::connect(&gateway).await;
         let before = gateway.ports.get().plain;
         let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = free.local_addr().expect("it is bound").port();
+        let port = free.local_addr().expect("a bound socket").port();
         let taken = "-ERR CONFIG SET failed (possibly related to argument 'port') - Unable to listen on this port. Check server logs.\r\n";
-        client.line(&format!("CONFIG SET port {port}"), taken).await;
+        client.assert_reply(&format!("CONFIG SET port {port}"), taken).await;
         assert_eq!(gateway.ports.get().plain, before);
         drop(free);
-        client.line(&format!("CONFIG SET port {port}"), "+OK\r\n").await;
+        client.assert_reply(&format!("CONFIG SET port {port}"), "+OK\r\n").await;
         assert_eq!(gateway.ports.get().plain, port);
-        // Those who are connected stay so, and others come by the new port.
-        client.line("PING", "+PONG\r\n").await;
+        // Existing connections stay open, and new clients use the new port.
+        client.assert_reply("PING", "+PONG\r\n").await;
         let mut other = Client::connect(&gateway).await;
-        other.line("PING", "+PONG\r\n").await;
+        other.assert_reply("PING", "+PONG\r\n").await;
         let old = tokio::net::TcpStream::connect(("127.0.0.1", before)).await;
-        assert!(old.is_err(), "nobody listens there");
+        assert!(old.is_err(), "the old port is still open");
         let nowhere = "-ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses.\r\n";
-        client.line("CONFIG SET bind 192.0.2.1", nowhere).await;
-        client.line("CONFIG SET bind \"127.0.0.1 -::1\"", "+OK\r\n").await;
+        client.assert_reply("CONFIG SET bind 192.0.2.1", nowhere).await;
+        client.assert_reply("CONFIG SET bind \"127.0.0.1 -::1\"", "+OK\r\n").await;
         let mut other = Client::connect(&gateway).await;
-        other.line("CONFIG GET bind", "*2\r\n$4\r\nbind\r\n$14\r\n127.0.0.1 -::1\r\n").await;
+        other.assert_reply("CONFIG GET bind", "*2\r\n$4\r\nbind\r\n$14\r\n127.0.0.1 -::1\r\n").await;
     });
 }
 
@@ -525,10 +526,10 @@ fn counters_begin_anew_on_request() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         fill(&mut client, "big").await;
-        client.line("UNLINK big", ":1\r\n").await;
+        client.assert_reply("UNLINK big", ":1\r\n").await;
         let memory = info(&mut client, "memory").await;
         assert!(memory.contains(&"lazyfreed_objects:1".to_owned()), "{memory:?}");
-        client.line("CONFIG RESETSTAT", "+OK\r\n").await;
+        client.assert_reply("CONFIG RESETSTAT", "+OK\r\n").await;
         let memory = info(&mut client, "memory").await;
         assert!(memory.contains(&"lazyfreed_objects:0".to_owned()), "{memory:?}");
     });

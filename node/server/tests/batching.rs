@@ -1,4 +1,4 @@
-//! How requests arrive in pieces and in heaps, and what becomes of them.
+//! Request framing, pipelining and batching of writes into log entries.
 
 mod support;
 
@@ -6,13 +6,13 @@ use std::fmt::Write as _;
 use std::rc::Rc;
 
 use quoris_world::Exit;
-use support::{Client, run, start, with_node, world};
+use support::{Client, run, start, with_node, test_env};
 
 #[test]
 fn the_writes_of_one_pipeline_are_one_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SET warm up", "+OK\r\n").await;
+        client.assert_reply("SET warm up", "+OK\r\n").await;
         let before = gateway.shard.counts.entries_proposed.get();
         let pipeline = b"INCR n\r\nGET n\r\nINCR n\r\n".repeat(100);
         client.send(&pipeline).await;
@@ -50,8 +50,8 @@ fn a_value_larger_than_every_buffer_arrives_whole() {
         let sending = async { client.send(request.as_bytes()).await };
         sending.await;
         client.expect("+OK\r\n+PONG\r\n").await;
-        client.line("STRLEN a", ":3000000\r\n").await;
-        client.line("GET a", &format!("$3000000\r\n{value}\r\n")).await;
+        client.assert_reply("STRLEN a", ":3000000\r\n").await;
+        client.assert_reply("GET a", &format!("$3000000\r\n{value}\r\n")).await;
     });
 }
 
@@ -69,7 +69,7 @@ fn more_output_than_the_socket_takes_is_sent_in_the_end() {
         for _ in 0..60 {
             client.expect(&reply).await;
         }
-        client.line("PING", "+PONG\r\n").await;
+        client.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -81,7 +81,7 @@ fn connections_of_one_turn_share_entries() {
             clients.push(Client::connect(&gateway).await);
         }
         for client in &mut clients {
-            client.line("PING", "+PONG\r\n").await;
+            client.assert_reply("PING", "+PONG\r\n").await;
         }
         let before = gateway.shard.counts.entries_proposed.get();
         for client in &mut clients {
@@ -90,8 +90,8 @@ fn connections_of_one_turn_share_entries() {
         let mut seen = Vec::new();
         for client in clients {
             let mut client = client;
-            client.finish().await;
-            seen.push(client.end().await);
+            client.shutdown_write().await;
+            seen.push(client.read_to_end().await);
         }
         seen.sort_by_key(|reply| (reply.len(), reply.clone()));
         let expected: Vec<_> = (1..=20).map(|n| format!(":{n}\r\n")).collect();
@@ -103,18 +103,18 @@ fn connections_of_one_turn_share_entries() {
 #[test]
 fn acknowledged_writes_are_there_after_a_restart() {
     run(async {
-        let world = world();
+        let world = test_env();
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"SELECT 2\r\nSET a 1\r\nINCR a\r\nSELECT 0\r\nRPUSH l x y\r\n").await;
         client.expect("+OK\r\n+OK\r\n:2\r\n+OK\r\n:2\r\n").await;
         running.gateway.stop(Exit::Restart);
         assert_eq!(running.task.await.expect("no panic"), Exit::Restart);
-        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node lets go of everything");
+        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
 
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
-        client.line("LRANGE l 0 -1", "*2\r\n$1\r\nx\r\n$1\r\ny\r\n").await;
+        client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nx\r\n$1\r\ny\r\n").await;
         client.send(b"SELECT 2\r\nGET a\r\n").await;
         client.expect("+OK\r\n$1\r\n2\r\n").await;
         running.gateway.stop(Exit::Shutdown);
@@ -126,9 +126,9 @@ fn acknowledged_writes_are_there_after_a_restart() {
 fn keys_expire_without_being_asked_for() {
     with_node(&["--hz", "500"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SET lives x", "+OK\r\n").await;
-        client.line("SELECT 5", "+OK\r\n").await;
-        client.line("SET dies x PX 20", "+OK\r\n").await;
+        client.assert_reply("SET lives x", "+OK\r\n").await;
+        client.assert_reply("SELECT 5", "+OK\r\n").await;
+        client.assert_reply("SET dies x PX 20", "+OK\r\n").await;
         let before = gateway.shard.counts.entries_proposed.get();
         while !gateway.shard.engine.borrow().keyspace().database(5).is_empty() {
             tokio::task::yield_now().await;

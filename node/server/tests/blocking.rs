@@ -1,4 +1,4 @@
-//! Clients that wait for keys.
+//! Blocking list and sorted set commands.
 
 mod support;
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quoris_gateway::Hold;
 use quoris_world::Exit;
-use support::{Border, Client, run, start, until_blocked, until_held, with_node, world};
+use support::{SplitRoutes, Client, run, start, until_blocked, until_held, with_node, test_env};
 
 #[test]
 fn what_is_there_is_taken_at_once() {
@@ -15,16 +15,16 @@ fn what_is_there_is_taken_at_once() {
         let mut client = Client::connect(&gateway).await;
         client.send(b"RPUSH l a b c d\r\nZADD z 1 x 2 y 3 v 4 w\r\n").await;
         client.expect(":4\r\n:4\r\n").await;
-        client.line("BLPOP none l 0", "*2\r\n$1\r\nl\r\n$1\r\na\r\n").await;
-        client.line("BRPOP l 0", "*2\r\n$1\r\nl\r\n$1\r\nd\r\n").await;
-        client.line("BLMOVE l m LEFT RIGHT 0", "$1\r\nb\r\n").await;
-        client.line("BRPOPLPUSH l m 0", "$1\r\nc\r\n").await;
+        client.assert_reply("BLPOP none l 0", "*2\r\n$1\r\nl\r\n$1\r\na\r\n").await;
+        client.assert_reply("BRPOP l 0", "*2\r\n$1\r\nl\r\n$1\r\nd\r\n").await;
+        client.assert_reply("BLMOVE l m LEFT RIGHT 0", "$1\r\nb\r\n").await;
+        client.assert_reply("BRPOPLPUSH l m 0", "$1\r\nc\r\n").await;
         let both = "*2\r\n$1\r\nm\r\n*2\r\n$1\r\nc\r\n$1\r\nb\r\n";
-        client.line("BLMPOP 0 2 l m LEFT COUNT 5", both).await;
-        client.line("BZPOPMIN none z 0", "*3\r\n$1\r\nz\r\n$1\r\nx\r\n$1\r\n1\r\n").await;
-        client.line("BZPOPMAX z 0", "*3\r\n$1\r\nz\r\n$1\r\nw\r\n$1\r\n4\r\n").await;
+        client.assert_reply("BLMPOP 0 2 l m LEFT COUNT 5", both).await;
+        client.assert_reply("BZPOPMIN none z 0", "*3\r\n$1\r\nz\r\n$1\r\nx\r\n$1\r\n1\r\n").await;
+        client.assert_reply("BZPOPMAX z 0", "*3\r\n$1\r\nz\r\n$1\r\nw\r\n$1\r\n4\r\n").await;
         let one = "*2\r\n$1\r\nz\r\n*1\r\n*2\r\n$1\r\ny\r\n$1\r\n2\r\n";
-        client.line("BZMPOP 0 1 z MIN", one).await;
+        client.assert_reply("BZMPOP 0 1 z MIN", one).await;
     });
 }
 
@@ -33,20 +33,20 @@ fn timeouts_and_their_errors_are_those_of_redis() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         for line in ["BLPOP l x", "BRPOP l x", "BLMOVE l m LEFT LEFT x", "BZPOPMIN z x"] {
-            client.line(line, "-ERR timeout is not a float or out of range\r\n").await;
+            client.assert_reply(line, "-ERR timeout is not a float or out of range\r\n").await;
         }
-        client.line("BLPOP l -1", "-ERR timeout is negative\r\n").await;
-        client.line("BLMPOP -1 1 l LEFT", "-ERR timeout is negative\r\n").await;
-        client.line("BLPOP l 1e17", "-ERR timeout is out of range\r\n").await;
-        client.line("BZMPOP 0 0 z MIN", "-ERR numkeys should be greater than 0\r\n").await;
-        client.line("BLPOP l 0.01", "*-1\r\n").await;
-        client.line("BLMOVE l m LEFT LEFT 0.01", "*-1\r\n").await;
-        client.line("BRPOPLPUSH l m 0.01", "*-1\r\n").await;
-        client.line("BZMPOP 0.001 1 z MAX", "*-1\r\n").await;
+        client.assert_reply("BLPOP l -1", "-ERR timeout is negative\r\n").await;
+        client.assert_reply("BLMPOP -1 1 l LEFT", "-ERR timeout is negative\r\n").await;
+        client.assert_reply("BLPOP l 1e17", "-ERR timeout is out of range\r\n").await;
+        client.assert_reply("BZMPOP 0 0 z MIN", "-ERR numkeys should be greater than 0\r\n").await;
+        client.assert_reply("BLPOP l 0.01", "*-1\r\n").await;
+        client.assert_reply("BLMOVE l m LEFT LEFT 0.01", "*-1\r\n").await;
+        client.assert_reply("BRPOPLPUSH l m 0.01", "*-1\r\n").await;
+        client.assert_reply("BZMPOP 0.001 1 z MAX", "*-1\r\n").await;
         client.send(b"HELLO 3\r\n").await;
-        while client.some_line().await != "*0" {}
-        client.line("BLPOP l 0.01", "_\r\n").await;
-        assert!(!gateway.shard.interests.get().touched, "nobody waits any more");
+        while client.read_line().await != "*0" {}
+        client.assert_reply("BLPOP l 0.01", "_\r\n").await;
+        assert!(!gateway.shard.interests.get().touched, "no client is blocked");
     });
 }
 
@@ -62,23 +62,23 @@ fn a_push_serves_those_who_wait_in_the_order_in_which_they_came() {
         }
         let mut pusher = Client::connect(&gateway).await;
         let before = gateway.shard.counts.entries_proposed.get();
-        pusher.line("RPUSH l a b", ":2\r\n").await;
+        pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
         clients[0].expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n+PONG\r\n").await;
         clients[1].expect("*2\r\n$1\r\nl\r\n$1\r\nb\r\n+PONG\r\n").await;
         assert_eq!(
             gateway.shard.counts.entries_proposed.get() - before,
             1,
-            "they are served with the push"
+            "the push and the pops share one log entry"
         );
         until_blocked(&gateway, 1).await;
-        pusher.line("EXISTS l", ":0\r\n").await;
-        // What was answered before a client waits goes out before it waits.
+        pusher.assert_reply("EXISTS l", ":0\r\n").await;
+        // Earlier replies of a pipeline are flushed before the client blocks.
         let mut mixed = Client::connect(&gateway).await;
         mixed.send(b"SET x 1\r\nGET x\r\nBLPOP never 0\r\n").await;
         mixed.expect("+OK\r\n$1\r\n1\r\n").await;
-        pusher.line("LPUSH other c d", ":2\r\n").await;
+        pusher.assert_reply("LPUSH other c d", ":2\r\n").await;
         clients[2].expect("*2\r\n$5\r\nother\r\n$1\r\nd\r\n+PONG\r\n").await;
-        pusher.line("LRANGE other 0 -1", "*1\r\n$1\r\nc\r\n").await;
+        pusher.assert_reply("LRANGE other 0 -1", "*1\r\n$1\r\nc\r\n").await;
     });
 }
 
@@ -114,7 +114,7 @@ fn whatever_makes_a_key_appear_serves_those_who_wait_for_it() {
             "ZINCRBY k 3 a",
             "*2\r\n$1\r\nk\r\n*1\r\n*2\r\n$1\r\na\r\n$1\r\n3\r\n",
         ),
-        // A value of another type is not what they wait for.
+        // A value of the wrong type does not unblock the client.
         (
             "BLPOP k 0",
             "SET k x\r\nZADD j 1 k\r\nDEL k\r\nRPUSH k v",
@@ -130,7 +130,7 @@ fn whatever_makes_a_key_appear_serves_those_who_wait_for_it() {
         for (wait, lines, expected) in table {
             let (mut client, mut other) =
                 (Client::connect(&gateway).await, Client::connect(&gateway).await);
-            other.line("FLUSHALL", "+OK\r\n").await;
+            other.assert_reply("FLUSHALL", "+OK\r\n").await;
             client.send(format!("{wait}\r\n").as_bytes()).await;
             until_blocked(&gateway, 1).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
@@ -148,10 +148,10 @@ fn a_chain_of_moves_is_followed_to_its_end() {
         two.send(b"BLPOP b 0\r\n").await;
         until_blocked(&gateway, 2).await;
         let mut pusher = Client::connect(&gateway).await;
-        pusher.line("RPUSH a v", ":1\r\n").await;
+        pusher.assert_reply("RPUSH a v", ":1\r\n").await;
         one.expect("$1\r\nv\r\n").await;
         two.expect("*2\r\n$1\r\nb\r\n$1\r\nv\r\n").await;
-        pusher.line("EXISTS a b", ":0\r\n").await;
+        pusher.assert_reply("EXISTS a b", ":0\r\n").await;
     });
 }
 
@@ -160,15 +160,15 @@ fn a_destination_of_another_type_is_the_clients_mistake() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
-        client.line("SET s x", "+OK\r\n").await;
-        client.line("BLPOP s 0", wrong).await;
-        client.line("BLPOP none s 0", wrong).await;
+        client.assert_reply("SET s x", "+OK\r\n").await;
+        client.assert_reply("BLPOP s 0", wrong).await;
+        client.assert_reply("BLPOP none s 0", wrong).await;
         client.send(b"BLMOVE l s LEFT LEFT 0\r\n").await;
         until_blocked(&gateway, 1).await;
         let mut pusher = Client::connect(&gateway).await;
-        pusher.line("RPUSH l v", ":1\r\n").await;
+        pusher.assert_reply("RPUSH l v", ":1\r\n").await;
         client.expect(wrong).await;
-        pusher.line("LRANGE l 0 -1", "*1\r\n$1\r\nv\r\n").await;
+        pusher.assert_reply("LRANGE l 0 -1", "*1\r\n$1\r\nv\r\n").await;
     });
 }
 
@@ -180,7 +180,7 @@ fn inside_a_transaction_nobody_waits() {
         client.expect("+OK\r\n").await;
         client.expect(&"+QUEUED\r\n".repeat(5)).await;
         client.expect("*5\r\n*-1\r\n$-1\r\n*-1\r\n:1\r\n*2\r\n$1\r\nl\r\n$1\r\nv\r\n").await;
-        client.line("PING", "+PONG\r\n").await;
+        client.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -188,7 +188,7 @@ fn inside_a_transaction_nobody_waits() {
 fn nothing_is_popped_for_a_client_that_is_gone() {
     with_node(&[], async |gateway| {
         let mut pusher = Client::connect(&gateway).await;
-        pusher.line("CLIENT ID", ":1\r\n").await;
+        pusher.assert_reply("CLIENT ID", ":1\r\n").await;
         let mut gone = Client::connect(&gateway).await;
         gone.send(b"BLPOP l 0\r\n").await;
         until_blocked(&gateway, 1).await;
@@ -199,7 +199,7 @@ fn nothing_is_popped_for_a_client_that_is_gone() {
         until_blocked(&gateway, 1).await;
         pusher.send(b"CLIENT KILL ID 3\r\nRPUSH l v\r\nLRANGE l 0 -1\r\n").await;
         pusher.expect(":1\r\n:1\r\n*1\r\n$1\r\nv\r\n").await;
-        assert_eq!(killed.end().await, "");
+        assert_eq!(killed.read_to_end().await, "");
     });
 }
 
@@ -207,7 +207,7 @@ fn nothing_is_popped_for_a_client_that_is_gone() {
 fn client_unblock_ends_a_wait() {
     with_node(&[], async |gateway| {
         let mut other = Client::connect(&gateway).await;
-        other.line("CLIENT ID", ":1\r\n").await;
+        other.assert_reply("CLIENT ID", ":1\r\n").await;
         let mut client = Client::connect(&gateway).await;
         for (reason, reply) in [
             ("", "*-1\r\n"),
@@ -217,11 +217,11 @@ fn client_unblock_ends_a_wait() {
             client.send(b"BLPOP l 0\r\nPING\r\n").await;
             until_blocked(&gateway, 1).await;
             other.send(b"INFO clients\r\nCLIENT LIST ID 2\r\n").await;
-            let info = other.bulk().await;
+            let info = other.read_bulk().await;
             assert!(info.contains("blocked_clients:1\r\n"), "{info}");
-            let line = other.bulk().await;
+            let line = other.read_bulk().await;
             assert!(line.contains(" flags=b ") && line.contains(" cmd=blpop "), "{line}");
-            other.line(&format!("CLIENT UNBLOCK 2{reason}"), ":1\r\n").await;
+            other.assert_reply(&format!("CLIENT UNBLOCK 2{reason}"), ":1\r\n").await;
             client.expect(reply).await;
             client.expect("+PONG\r\n").await;
         }
@@ -229,17 +229,17 @@ fn client_unblock_ends_a_wait() {
         for (reason, reply) in [("", ":0\r\n"), (" ERROR", error)] {
             client.send(b"WAIT 1 0\r\nPING\r\n").await;
             until_held(&gateway, Hold::Later, 1).await;
-            other.line(&format!("CLIENT UNBLOCK 2{reason}"), ":1\r\n").await;
+            other.assert_reply(&format!("CLIENT UNBLOCK 2{reason}"), ":1\r\n").await;
             client.expect(reply).await;
             client.expect("+PONG\r\n").await;
         }
-        other.line("CLIENT UNBLOCK 2", ":0\r\n").await;
-        other.line("CLIENT UNBLOCK 99", ":0\r\n").await;
-        other.line("CLIENT UNBLOCK x", "-ERR value is not an integer or out of range\r\n").await;
+        other.assert_reply("CLIENT UNBLOCK 2", ":0\r\n").await;
+        other.assert_reply("CLIENT UNBLOCK 99", ":0\r\n").await;
+        other.assert_reply("CLIENT UNBLOCK x", "-ERR value is not an integer or out of range\r\n").await;
         let reason = "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR\r\n";
-        other.line("CLIENT UNBLOCK 2 never", reason).await;
-        other.line("RPUSH l v", ":1\r\n").await;
-        other.line("LLEN l", ":1\r\n").await;
+        other.assert_reply("CLIENT UNBLOCK 2 never", reason).await;
+        other.assert_reply("RPUSH l v", ":1\r\n").await;
+        other.assert_reply("LLEN l", ":1\r\n").await;
     });
 }
 
@@ -253,9 +253,9 @@ fn those_whose_slot_moves_are_told_where_it_went() {
         until_blocked(&gateway, 1).await;
         stays.send(b"BLPOP bar 0\r\n").await;
         until_blocked(&gateway, 2).await;
-        gateway.set_routes(Rc::new(Border(8192)));
+        gateway.set_routes(Rc::new(SplitRoutes(8192)));
         moves.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
-        moves.line("RPUSH bar v", ":1\r\n").await;
+        moves.assert_reply("RPUSH bar v", ":1\r\n").await;
         stays.expect("*2\r\n$3\r\nbar\r\n$1\r\nv\r\n").await;
     });
 }
@@ -273,7 +273,7 @@ fn workers_share_a_queue_and_nothing_is_lost_or_doubled() {
                 loop {
                     client.send(b"BLPOP jobs 0\r\n").await;
                     client.expect("*2\r\n$4\r\njobs\r\n").await;
-                    match client.bulk().await.as_str() {
+                    match client.read_bulk().await.as_str() {
                         "end" => return seen,
                         job => seen.push(job.parse::<usize>().expect("a number")),
                     }
@@ -287,7 +287,7 @@ fn workers_share_a_queue_and_nothing_is_lost_or_doubled() {
                 let mut client = Client::connect(&gateway).await;
                 for job in (pusher..JOBS).step_by(3) {
                     client.send(format!("RPUSH jobs {job}\r\n").as_bytes()).await;
-                    client.some_line().await;
+                    client.read_line().await;
                 }
             }));
         }
@@ -296,37 +296,37 @@ fn workers_share_a_queue_and_nothing_is_lost_or_doubled() {
         }
         let mut client = Client::connect(&gateway).await;
         client.send(b"RPUSH jobs end end end end end end end end end end\r\n").await;
-        client.some_line().await;
+        client.read_line().await;
         let mut seen = Vec::new();
         for worker in workers {
             seen.extend(worker.await.expect("no panic"));
         }
         seen.sort_unstable();
         assert!(seen.into_iter().eq(0..JOBS), "a job was lost or came twice");
-        client.line("EXISTS jobs", ":0\r\n").await;
+        client.assert_reply("EXISTS jobs", ":0\r\n").await;
     });
 }
 
 #[test]
 fn a_replay_of_the_log_pops_what_was_popped() {
     run(async {
-        let world = world();
+        let world = test_env();
         let running = start(&world, &[]).await;
         let mut waiting = Client::connect(&running.gateway).await;
         waiting.send(b"BLPOP l 0\r\n").await;
         until_blocked(&running.gateway, 1).await;
         let mut client = Client::connect(&running.gateway).await;
-        client.line("RPUSH l a b c", ":3\r\n").await;
+        client.assert_reply("RPUSH l a b c", ":3\r\n").await;
         waiting.expect("*2\r\n$1\r\nl\r\n$1\r\na\r\n").await;
         waiting.send(b"BLPOP other 0\r\n").await;
         until_blocked(&running.gateway, 1).await;
         running.gateway.stop(Exit::Restart);
         running.task.await.expect("no panic");
-        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node lets go of everything");
+        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
 
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
-        client.line("LRANGE l 0 -1", "*2\r\n$1\r\nb\r\n$1\r\nc\r\n").await;
+        client.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nb\r\n$1\r\nc\r\n").await;
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("no panic");
     });
@@ -339,10 +339,10 @@ fn a_push_that_fails_leaves_everybody_waiting() {
         client.send(b"BLPOP l 30\r\n").await;
         until_blocked(&gateway, 1).await;
         let mut other = Client::connect(&gateway).await;
-        other.line("SET l x", "+OK\r\n").await;
+        other.assert_reply("SET l x", "+OK\r\n").await;
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
-        other.line("RPUSH l v", wrong).await;
-        other.line("PING", "+PONG\r\n").await;
+        other.assert_reply("RPUSH l v", wrong).await;
+        other.assert_reply("PING", "+PONG\r\n").await;
         until_blocked(&gateway, 1).await;
         other.send(b"DEL l\r\nRPUSH l v\r\n").await;
         let served = client.expect("*2\r\n$1\r\nl\r\n$1\r\nv\r\n");
@@ -360,18 +360,18 @@ fn waiters_for_another_type_are_passed_over() {
         list.send(b"BLPOP k 0\r\n").await;
         until_blocked(&gateway, 2).await;
         let mut other = Client::connect(&gateway).await;
-        other.line("RPUSH k a b", ":2\r\n").await;
+        other.assert_reply("RPUSH k a b", ":2\r\n").await;
         list.expect("*2\r\n$1\r\nk\r\n$1\r\na\r\n").await;
-        other.line("RPUSH o c", ":1\r\n").await;
+        other.assert_reply("RPUSH o c", ":1\r\n").await;
         let before = gateway.shard.counts.entries_proposed.get();
-        other.line("RENAME o k", "+OK\r\n").await;
-        other.line("PING", "+PONG\r\n").await;
+        other.assert_reply("RENAME o k", "+OK\r\n").await;
+        other.assert_reply("PING", "+PONG\r\n").await;
         other.send(b"SET x 1\r\nDEL k\r\nZADD k 1 a\r\n").await;
         other.expect("+OK\r\n:1\r\n:1\r\n").await;
         sorted.expect("*3\r\n$1\r\nk\r\n$1\r\na\r\n$1\r\n1\r\n").await;
         assert!(
             gateway.shard.counts.entries_proposed.get() - before < 10,
-            "no attempt after attempt"
+            "the blocked client was retried in a loop"
         );
     });
 }
@@ -386,14 +386,14 @@ fn several_elements_are_moved_when_there_are_enough() {
         some.send(b"BLMOVEM l n LEFT RIGHT 0 COUNT 3 BULK\r\n").await;
         until_blocked(&gateway, 2).await;
         let mut pusher = Client::connect(&gateway).await;
-        pusher.line("RPUSH l a b", ":2\r\n").await;
+        pusher.assert_reply("RPUSH l a b", ":2\r\n").await;
         some.expect("*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
-        pusher.line("RPUSH l c d", ":2\r\n").await;
+        pusher.assert_reply("RPUSH l c d", ":2\r\n").await;
         let before = gateway.shard.counts.entries_proposed.get();
-        pusher.line("LRANGE l 0 -1", "*2\r\n$1\r\nc\r\n$1\r\nd\r\n").await;
-        assert_eq!(gateway.shard.counts.entries_proposed.get(), before, "nobody tries in vain");
-        pusher.line("RPUSH l e f", ":4\r\n").await;
+        pusher.assert_reply("LRANGE l 0 -1", "*2\r\n$1\r\nc\r\n$1\r\nd\r\n").await;
+        assert_eq!(gateway.shard.counts.entries_proposed.get(), before, "an unsatisfiable pop was proposed");
+        pusher.assert_reply("RPUSH l e f", ":4\r\n").await;
         all.expect("*3\r\n$1\r\nc\r\n$1\r\nd\r\n$1\r\ne\r\n").await;
-        pusher.line("LRANGE l 0 -1", "*1\r\n$1\r\nf\r\n").await;
+        pusher.assert_reply("LRANGE l 0 -1", "*1\r\n$1\r\nf\r\n").await;
     });
 }

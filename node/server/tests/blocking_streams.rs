@@ -1,4 +1,4 @@
-//! Clients that wait for entries of streams.
+//! Blocking stream reads: `XREAD` and `XREADGROUP` with `BLOCK`.
 
 mod support;
 
@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use quoris_gateway::Gateway;
 use quoris_world::Exit;
-use support::{Border, Client, run, start, until_blocked, with_node, world};
+use support::{SplitRoutes, Client, run, start, until_blocked, with_node, test_env};
 
-/// The reply of `XREAD` that there are entries in one stream, each with the field `f`.
+/// Encodes the `XREAD` reply for one stream whose entries each have the single field `f`.
 fn entries(key: &str, entries: &[(&str, &str)]) -> String {
     let list: String = entries
         .iter()
@@ -21,7 +21,7 @@ fn entries(key: &str, entries: &[(&str, &str)]) -> String {
     format!("*1\r\n*2\r\n${key_len}\r\n{key}\r\n*{count}\r\n{list}")
 }
 
-/// A client whose request waits, as the `count`th.
+/// Connects a client, sends `line` and waits until `count` clients are blocked.
 async fn waiter(gateway: &Gateway, line: &str, count: usize) -> Client {
     let mut client = Client::connect(gateway).await;
     client.send(format!("{line}\r\n").as_bytes()).await;
@@ -38,17 +38,17 @@ const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong k
 fn what_is_there_is_read_at_once() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("XADD s 1-1 f a", "$3\r\n1-1\r\n").await;
-        client.line("XGROUP CREATE s g 0", OK).await;
+        client.assert_reply("XADD s 1-1 f a", "$3\r\n1-1\r\n").await;
+        client.assert_reply("XGROUP CREATE s g 0", OK).await;
         let there = entries("s", &[("1-1", "a")]);
-        client.line("XREAD BLOCK 0 STREAMS s 0", &there).await;
-        client.line("XREAD BLOCK 0 STREAMS s +", &there).await;
-        client.line("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", &there).await;
-        // What a consumer already has is an answer, even if it is nothing.
-        client.line("XREADGROUP GROUP g c BLOCK 0 STREAMS s 0", &there).await;
-        client.line("XREADGROUP GROUP g d BLOCK 0 STREAMS s 0", &entries("s", &[])).await;
-        client.line("XREAD STREAMS s $", "*-1\r\n").await;
-        client.line("XREADGROUP GROUP g c STREAMS s >", "*-1\r\n").await;
+        client.assert_reply("XREAD BLOCK 0 STREAMS s 0", &there).await;
+        client.assert_reply("XREAD BLOCK 0 STREAMS s +", &there).await;
+        client.assert_reply("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", &there).await;
+        // Reading a consumer's pending entries never blocks, even if there are none.
+        client.assert_reply("XREADGROUP GROUP g c BLOCK 0 STREAMS s 0", &there).await;
+        client.assert_reply("XREADGROUP GROUP g d BLOCK 0 STREAMS s 0", &entries("s", &[])).await;
+        client.assert_reply("XREAD STREAMS s $", "*-1\r\n").await;
+        client.assert_reply("XREADGROUP GROUP g c STREAMS s >", "*-1\r\n").await;
         client.send(b"XREADGROUP GROUP g c STREAMS s >\r\nPING\r\n").await;
         client.expect("*-1\r\n+PONG\r\n").await;
     });
@@ -58,12 +58,12 @@ fn what_is_there_is_read_at_once() {
 fn timeouts_and_their_errors_are_those_of_redis() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("XGROUP CREATE s g $ MKSTREAM", OK).await;
+        client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         for start in ["XREAD", "XREADGROUP GROUP g c"] {
             let id = if start == "XREAD" { "$" } else { ">" };
             let mut line = async |timeout: &str, reply: &str| {
                 let line = format!("{start} BLOCK {timeout} STREAMS s {id}");
-                client.line(&line, reply).await;
+                client.assert_reply(&line, reply).await;
             };
             line("x", "-ERR timeout is not an integer or out of range\r\n").await;
             line("1.5", "-ERR timeout is not an integer or out of range\r\n").await;
@@ -72,19 +72,19 @@ fn timeouts_and_their_errors_are_those_of_redis() {
             line("20", "*-1\r\n").await;
         }
         client
-            .line(
+            .assert_reply(
                 "XREAD BLOCK 0 STREAMS t s 0 x",
                 "-ERR Invalid stream ID specified as stream command argument\r\n",
             )
             .await;
         client
-            .line("XREADGROUP GROUP none c BLOCK 0 STREAMS s >", &NO_GROUP.replace("'g'", "'none'"))
+            .assert_reply("XREADGROUP GROUP none c BLOCK 0 STREAMS s >", &NO_GROUP.replace("'g'", "'none'"))
             .await;
         client.send(b"HELLO 3\r\n").await;
-        while client.some_line().await != "*0" {}
-        client.line("XREAD BLOCK 1 STREAMS s $", "_\r\n").await;
-        client.line("XREADGROUP GROUP g c BLOCK 1 STREAMS s >", "_\r\n").await;
-        assert!(!gateway.shard.interests.get().touched, "nobody waits any more");
+        while client.read_line().await != "*0" {}
+        client.assert_reply("XREAD BLOCK 1 STREAMS s $", "_\r\n").await;
+        client.assert_reply("XREADGROUP GROUP g c BLOCK 1 STREAMS s >", "_\r\n").await;
+        assert!(!gateway.shard.interests.get().touched, "no client is blocked");
     });
 }
 
@@ -101,7 +101,7 @@ fn one_entry_serves_all_who_read_and_one_consumer_of_each_group() {
         let mut other = waiter(&gateway, "XREADGROUP GROUP h one BLOCK 0 STREAMS s >", 4).await;
         let mut late = waiter(&gateway, "XREAD BLOCK 0 STREAMS s 7-0", 5).await;
         let before = gateway.shard.counts.entries_proposed.get();
-        adder.line("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
+        adder.assert_reply("XADD s 2-0 f new", "$3\r\n2-0\r\n").await;
         let new = entries("s", &[("2-0", "new")]);
         for client in [&mut one, &mut reader] {
             client.expect(&format!("{new}+PONG\r\n")).await;
@@ -110,15 +110,15 @@ fn one_entry_serves_all_who_read_and_one_consumer_of_each_group() {
         assert_eq!(
             gateway.shard.counts.entries_proposed.get() - before,
             1,
-            "they are served with it"
+            "the XADD and the deliveries share one log entry"
         );
         until_blocked(&gateway, 2).await;
-        adder.line("XADD s 9-0 f last", "$3\r\n9-0\r\n").await;
+        adder.assert_reply("XADD s 9-0 f last", "$3\r\n9-0\r\n").await;
         let last = entries("s", &[("9-0", "last")]);
         two.expect(&last).await;
         late.expect(&last).await;
         let pending = "*4\r\n:2\r\n$3\r\n2-0\r\n$3\r\n9-0\r\n*2\r\n*2\r\n$3\r\none\r\n$1\r\n1\r\n*2\r\n$3\r\ntwo\r\n$1\r\n1\r\n";
-        adder.line("XPENDING s g", pending).await;
+        adder.assert_reply("XPENDING s g", pending).await;
     });
 }
 
@@ -126,7 +126,7 @@ fn one_entry_serves_all_who_read_and_one_consumer_of_each_group() {
 fn several_entries_at_once_serve_several_consumers_in_their_order() {
     with_node(&[], async |gateway| {
         let mut adder = Client::connect(&gateway).await;
-        adder.line("XGROUP CREATE s g $ MKSTREAM", OK).await;
+        adder.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let mut clients = Vec::new();
         for at in 1..=4 {
             let line = format!("XREADGROUP GROUP g c{at} COUNT 1 BLOCK 0 STREAMS s >");
@@ -142,7 +142,7 @@ fn several_entries_at_once_serve_several_consumers_in_their_order() {
         }
         greedy.expect(&entries("s", &[("1-0", "a"), ("2-0", "b"), ("3-0", "c")])).await;
         until_blocked(&gateway, 1).await;
-        // The entry is read where it stands in the pipeline, though it is gone behind it.
+        // Blocked clients are served right after the XADD, before the pipelined DEL.
         let mut reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS s $", 2).await;
         adder.send(b"XADD s 4-0 f d\r\nDEL s\r\n").await;
         reader.expect(&entries("s", &[("4-0", "d")])).await;
@@ -158,7 +158,7 @@ fn the_last_id_is_that_of_the_moment() {
         client.send(b"XADD s 5-0 f own\r\nXREAD BLOCK 0 STREAMS s $\r\nPING\r\n").await;
         client.expect("$3\r\n5-0\r\n").await;
         until_blocked(&gateway, 1).await;
-        // A stream that begins again does not have what the client waits for.
+        // In a recreated stream, entries below the resolved ID do not unblock the client.
         adder.send(b"DEL s\r\nXADD s 3-0 f x\r\nXADD s 5-1 f y\r\n").await;
         client.expect(&format!("{}+PONG\r\n", entries("s", &[("5-1", "y")]))).await;
         client.send(b"XREAD COUNT 1 BLOCK 0 STREAMS none s + $\r\n").await;
@@ -172,7 +172,7 @@ fn the_last_id_is_that_of_the_moment() {
 fn of_several_streams_all_that_is_new_is_read() {
     with_node(&[], async |gateway| {
         let mut client = waiter(&gateway, "HELLO 3\r\nXREAD BLOCK 0 STREAMS a b c 0 0 0", 1).await;
-        while client.some_line().await != "*0" {}
+        while client.read_line().await != "*0" {}
         let mut adder = Client::connect(&gateway).await;
         adder.send(b"MULTI\r\nXADD c 1-0 f v\r\nXADD a 2-0 f v\r\nEXEC\r\n").await;
         let list = |id: &str| format!("*1\r\n*2\r\n$3\r\n{id}\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n");
@@ -195,7 +195,7 @@ fn whatever_makes_a_stream_appear_serves_those_who_wait_for_it() {
     with_node(&["--databases", "4"], async |gateway| {
         for lines in table {
             let mut other = Client::connect(&gateway).await;
-            other.line("FLUSHALL", OK).await;
+            other.assert_reply("FLUSHALL", OK).await;
             let mut client = waiter(&gateway, "XREAD BLOCK 0 STREAMS s 0", 1).await;
             let mut second = waiter(&gateway, "XREAD BLOCK 0 STREAMS s 0", 2).await;
             other.send(format!("{lines}\r\n").as_bytes()).await;
@@ -231,7 +231,7 @@ fn consumers_are_told_that_their_group_is_gone() {
             one.expect(expected).await;
             two.expect(expected).await;
         }
-        // Those who only read go on waiting.
+        // Plain XREAD clients stay blocked.
         let mut other = Client::connect(&gateway).await;
         other.send(b"FLUSHALL\r\nXADD s 1-0 f v\r\n").await;
         let mut reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS s $", 1).await;
@@ -247,15 +247,15 @@ fn what_does_not_concern_them_makes_no_entries() {
         let mut other = Client::connect(&gateway).await;
         other.send(b"XADD s 1-0 f v\r\nXGROUP CREATE s g 0\r\nXGROUP CREATE s h 0\r\n").await;
         other.send(b"XREADGROUP GROUP g c COUNT 9 STREAMS s >\r\nECHO ready\r\n").await;
-        while other.some_line().await != "ready" {}
+        while other.read_line().await != "ready" {}
         let consumer = waiter(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", 2).await;
         let reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS s $", 3).await;
         let before = gateway.shard.counts.entries_proposed.get();
-        other.line("XACK s g 1-0", ":1\r\n").await;
-        other.line("XREADGROUP GROUP h c STREAMS s >", &entries("s", &[("1-0", "v")])).await;
-        other.line("XGROUP DESTROY s h", ":1\r\n").await;
-        other.line("XADD s 0-1 f v", "-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n").await;
-        other.line("PING", "+PONG\r\n").await;
+        other.assert_reply("XACK s g 1-0", ":1\r\n").await;
+        other.assert_reply("XREADGROUP GROUP h c STREAMS s >", &entries("s", &[("1-0", "v")])).await;
+        other.assert_reply("XGROUP DESTROY s h", ":1\r\n").await;
+        other.assert_reply("XADD s 0-1 f v", "-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n").await;
+        other.assert_reply("PING", "+PONG\r\n").await;
         assert_eq!(gateway.shard.counts.entries_proposed.get() - before, 4);
         until_blocked(&gateway, 3).await;
         other.send(b"DEL s\r\nRPUSH s v\r\n").await;
@@ -268,7 +268,7 @@ fn what_does_not_concern_them_makes_no_entries() {
 fn nothing_is_delivered_to_a_client_that_is_gone() {
     with_node(&[], async |gateway| {
         let mut adder = Client::connect(&gateway).await;
-        adder.line("XGROUP CREATE s g $ MKSTREAM", OK).await;
+        adder.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g gone BLOCK 0 STREAMS s >";
         drop(waiter(&gateway, line, 1).await);
         until_blocked(&gateway, 0).await;
@@ -278,12 +278,12 @@ fn nothing_is_delivered_to_a_client_that_is_gone() {
         adder.send(b"CLIENT KILL ID 3\r\nCLIENT UNBLOCK 4 ERROR\r\nCLIENT UNBLOCK 5\r\n").await;
         adder.send(b"XADD s 1-0 f v\r\nXPENDING s g\r\n").await;
         adder.expect(":1\r\n:1\r\n:1\r\n$3\r\n1-0\r\n*4\r\n:0\r\n$-1\r\n$-1\r\n*-1\r\n").await;
-        assert_eq!(killed.end().await, "");
+        assert_eq!(killed.read_to_end().await, "");
         for (mut client, reply) in
             [(unblocked, "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"), (read, "*-1\r\n")]
         {
             client.expect(reply).await;
-            client.line("PING", "+PONG\r\n").await;
+            client.assert_reply("PING", "+PONG\r\n").await;
         }
     });
 }
@@ -292,7 +292,7 @@ fn nothing_is_delivered_to_a_client_that_is_gone() {
 fn neither_in_a_transaction_nor_in_a_script_does_anybody_wait() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("XGROUP CREATE s g $ MKSTREAM", OK).await;
+        client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let transactions: [(&[u8], usize); 2] = [
             (b"MULTI\r\nXREAD BLOCK 0 STREAMS s $\r\nEXEC\r\n", 1),
             (b"MULTI\r\nXREAD BLOCK 0 STREAMS s $\r\nXREADGROUP GROUP g c BLOCK 0 STREAMS s >\r\nEXEC\r\n", 2),
@@ -308,7 +308,7 @@ fn neither_in_a_transaction_nor_in_a_script_does_anybody_wait() {
             let blocking = words.replace("'STREAMS'", "'BLOCK','1','STREAMS'");
             for words in [words, &blocking] {
                 client
-                    .line(&format!("EVAL \"return redis.call('{name}',{words})\" 1 s"), "$-1\r\n")
+                    .assert_reply(&format!("EVAL \"return redis.call('{name}',{words})\" 1 s"), "$-1\r\n")
                     .await;
             }
         }
@@ -320,16 +320,16 @@ fn those_whose_slot_moves_are_told_where_it_went() {
     with_node(&[], async |gateway| {
         // foo is in slot 12182, bar in 5061.
         let mut other = Client::connect(&gateway).await;
-        other.line("XGROUP CREATE foo g $ MKSTREAM", OK).await;
+        other.assert_reply("XGROUP CREATE foo g $ MKSTREAM", OK).await;
         let mut reader = waiter(&gateway, "XREAD BLOCK 0 STREAMS foo $", 1).await;
         let mut consumer = waiter(&gateway, "XREADGROUP GROUP g c BLOCK 0 STREAMS foo >", 2).await;
         let mut stays = waiter(&gateway, "XREAD BLOCK 0 STREAMS bar $", 3).await;
-        gateway.set_routes(Rc::new(Border(8192)));
+        gateway.set_routes(Rc::new(SplitRoutes(8192)));
         reader.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         consumer.expect("-MOVED 12182 10.0.0.9:7009\r\n").await;
         let crossed = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        consumer.line("XREAD BLOCK 0 STREAMS foo bar $ $", crossed).await;
-        consumer.line("XADD bar 1-0 f v", "$3\r\n1-0\r\n").await;
+        consumer.assert_reply("XREAD BLOCK 0 STREAMS foo bar $ $", crossed).await;
+        consumer.assert_reply("XADD bar 1-0 f v", "$3\r\n1-0\r\n").await;
         stays.expect(&entries("bar", &[("1-0", "v")])).await;
     });
 }
@@ -340,7 +340,7 @@ fn consumers_share_a_stream_and_nothing_is_lost_or_doubled() {
     const ENTRIES: usize = 300;
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("XGROUP CREATE s g $ MKSTREAM", OK).await;
+        client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let mut tasks = Vec::new();
         for consumer in 0..CONSUMERS {
             let gateway = Rc::clone(&gateway);
@@ -351,9 +351,9 @@ fn consumers_share_a_stream_and_nothing_is_lost_or_doubled() {
                 loop {
                     client.send(line.as_bytes()).await;
                     client.expect("*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n").await;
-                    client.bulk().await;
+                    client.read_bulk().await;
                     client.expect("*2\r\n$1\r\nf\r\n").await;
-                    match client.bulk().await.as_str() {
+                    match client.read_bulk().await.as_str() {
                         "end" => return seen,
                         number => seen.push(number.parse::<usize>().expect("a number")),
                     }
@@ -367,7 +367,7 @@ fn consumers_share_a_stream_and_nothing_is_lost_or_doubled() {
                 let mut client = Client::connect(&gateway).await;
                 for number in (adder..ENTRIES).step_by(3) {
                     client.send(format!("XADD s * f {number}\r\n").as_bytes()).await;
-                    client.bulk().await;
+                    client.read_bulk().await;
                 }
             }));
         }
@@ -387,23 +387,23 @@ fn consumers_share_a_stream_and_nothing_is_lost_or_doubled() {
 #[test]
 fn a_replay_of_the_log_delivers_what_was_delivered() {
     run(async {
-        let world = world();
+        let world = test_env();
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
-        client.line("XGROUP CREATE s g $ MKSTREAM", OK).await;
+        client.assert_reply("XGROUP CREATE s g $ MKSTREAM", OK).await;
         let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
         let mut waiting = waiter(&running.gateway, line, 1).await;
-        client.line("XADD s 1-0 f v", "$3\r\n1-0\r\n").await;
+        client.assert_reply("XADD s 1-0 f v", "$3\r\n1-0\r\n").await;
         waiting.expect(&entries("s", &[("1-0", "v")])).await;
         let _left_alone = waiter(&running.gateway, line, 1).await;
         running.gateway.stop(Exit::Restart);
         running.task.await.expect("no panic");
-        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node lets go of everything");
+        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
 
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         let pending = "*4\r\n:1\r\n$3\r\n1-0\r\n$3\r\n1-0\r\n*1\r\n*2\r\n$1\r\nc\r\n$1\r\n1\r\n";
-        client.line("XPENDING s g", pending).await;
+        client.assert_reply("XPENDING s g", pending).await;
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("no panic");
     });

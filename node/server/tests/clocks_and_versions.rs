@@ -1,4 +1,4 @@
-//! Clocks that jump, and entries of a newer release.
+//! Wall clock jumps, and log entries written by a newer release.
 
 mod support;
 
@@ -12,11 +12,11 @@ use quoris_gateway::Gateway;
 use quoris_server::SystemClock;
 use quoris_world::{Clock, Exit};
 
-use crate::support::{Client, run, start, with_node, world};
+use crate::support::{Client, run, start, with_node, test_env};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// The system's clock, put forward or back.
+/// The system clock plus an adjustable offset in milliseconds.
 struct Jumping(Cell<i64>);
 
 impl Clock for Jumping {
@@ -29,7 +29,7 @@ impl Clock for Jumping {
     }
 }
 
-/// Waits until the node has noticed where its clock is.
+/// Waits until the node's cached time reflects the offset.
 async fn until_noticed(gateway: &Gateway, clock: &Jumping) {
     let is_near =
         || gateway.shard.unix_ms(tokio::time::Instant::now()).abs_diff(clock.unix_ms()) < 1000;
@@ -42,25 +42,25 @@ async fn until_noticed(gateway: &Gateway, clock: &Jumping) {
 fn keys_expire_although_the_clock_was_put_back() {
     run(async {
         let clock = Rc::new(Jumping(Cell::new(0)));
-        let world = quoris_world::World { clock: clock.clone(), ..world() };
+        let world = quoris_world::World { clock: clock.clone(), ..test_env() };
         let running = start(&world, &[]).await;
         let gateway = Rc::clone(&running.gateway);
         let mut client = Client::connect(&gateway).await;
-        client.line("SET old 1 EX 60", "+OK\r\n").await;
+        client.assert_reply("SET old 1 EX 60", "+OK\r\n").await;
         clock.0.set(HOUR_MS);
         until_noticed(&gateway, &clock).await;
-        client.line("GET old", "$-1\r\n").await;
-        client.line("SET new 1 PX 50", "+OK\r\n").await;
+        client.assert_reply("GET old", "$-1\r\n").await;
+        client.assert_reply("SET new 1 PX 50", "+OK\r\n").await;
         clock.0.set(0);
         until_noticed(&gateway, &clock).await;
-        // A key that was made by the wrong time goes by it, whether there are writes or not.
+        // A key written while the clock was ahead still expires, even without further writes.
         while !gateway.shard.engine.borrow().keyspace().database(0).is_empty() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        client.line("SET new 1 PX 50", "+OK\r\n").await;
+        client.assert_reply("SET new 1 PX 50", "+OK\r\n").await;
         loop {
             client.send(b"EXISTS new\r\n").await;
-            if client.some_line().await == ":0" {
+            if client.read_line().await == ":0" {
                 break;
             }
         }
@@ -69,18 +69,18 @@ fn keys_expire_although_the_clock_was_put_back() {
     });
 }
 
-/// Proposes what a newer release would, and returns how the node ended, twice.
+/// Proposes an entry as a newer release would, and asserts that the node stops with an explanation.
 fn ends_after(engine_version: u32, payload: &'static [u8]) {
     run(async {
-        let world = world();
+        let world = test_env();
         let running = start(&world, &[]).await;
         let gateway = Rc::clone(&running.gateway);
-        Client::connect(&gateway).await.line("SET a 1", "+OK\r\n").await;
+        Client::connect(&gateway).await.assert_reply("SET a 1", "+OK\r\n").await;
         let stamp = Stamp { now_ms: SystemClock.unix_ms(), seed: 1, engine_version };
         let proposal = Proposal { tag: u64::MAX, stamp, payload: payload.into() };
         let group = gateway.shard.group();
         group.propose(proposal);
-        assert_eq!(running.task.await.expect("it does not panic"), Exit::Failed);
+        assert_eq!(running.task.await.expect("no panic"), Exit::Failed);
         let fault = group.watch().borrow().fault.clone().expect("it says why");
         assert!(fault.contains("this release does not know"), "{fault}");
         assert!(fault.contains("start a newer release"), "{fault}");
@@ -93,15 +93,15 @@ fn a_node_stops_before_an_entry_of_a_newer_release() {
     ends_after(1, b"*2\r\n$9\r\nQUORISATE\r\n$1\r\na\r\n");
 }
 
-/// A Redis writes that into its log, and asks again every second.
+/// A Redis replica logs the error and retries every second.
 #[test]
 fn a_replica_is_told_to_wait_for_the_last_node() {
     run(async {
-        let world = quoris_world::World { engine_version: FEED - 1, ..world() };
+        let world = quoris_world::World { engine_version: FEED - 1, ..test_env() };
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"PSYNC ? -1\r\n").await;
-        let reply = client.some_line().await;
+        let reply = client.read_line().await;
         assert!(reply.starts_with("-NOMASTERLINK") && reply.contains("new release"), "{reply}");
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
@@ -116,8 +116,8 @@ fn a_large_value_is_taken_and_given_back() {
         let request = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len());
         client.send(request.as_bytes()).await;
         client.expect("+OK\r\n").await;
-        client.line("STRLEN k", &format!(":{}\r\n", value.len())).await;
+        client.assert_reply("STRLEN k", &format!(":{}\r\n", value.len())).await;
         client.send(b"GET k\r\n").await;
-        assert!(client.bulk().await == value);
+        assert!(client.read_bulk().await == value);
     });
 }

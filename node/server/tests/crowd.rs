@@ -1,4 +1,4 @@
-//! Many clients at once, and clients that take more than their share.
+//! Connection storms, slow clients and client memory limits.
 
 mod support;
 
@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use support::{Client, with_node};
 
-/// The beginning of a request whose end never comes.
+/// Returns an incomplete `SET` request with `bytes` bytes of its value.
 fn unfinished(bytes: usize) -> Vec<u8> {
     let mut request = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$9000000\r\n".to_vec();
     request.resize(request.len() + bytes, b'x');
@@ -22,16 +22,16 @@ fn a_crowd_that_comes_back_at_once_is_served() {
                     let gateway = Rc::clone(&gateway);
                     tokio::task::spawn_local(async move {
                         let mut client = Client::connect(&gateway).await;
-                        client.line("PING", "+PONG\r\n").await;
+                        client.assert_reply("PING", "+PONG\r\n").await;
                         client
                     })
                 })
                 .collect();
             let mut served = Vec::new();
             for client in arriving {
-                served.push(client.await.expect("it is served"));
+                served.push(client.await.expect("a reply"));
             }
-            // They all hang up together.
+            // Disconnect all clients at once.
             drop(served);
         }
     });
@@ -47,8 +47,8 @@ fn who_never_finishes_a_request_holds_nobody_up() {
             slow.push(client);
         }
         let mut other = Client::connect(&gateway).await;
-        other.line("SET a 1", "+OK\r\n").await;
-        slow[3].line("G", "+PONG\r\n").await;
+        other.assert_reply("SET a 1", "+OK\r\n").await;
+        slow[3].assert_reply("G", "+PONG\r\n").await;
     });
 }
 
@@ -56,16 +56,16 @@ fn who_never_finishes_a_request_holds_nobody_up() {
 fn those_who_occupy_most_have_to_go() {
     with_node(&["--maxmemory-clients", "1mb"], async |gateway| {
         let mut modest = Client::connect(&gateway).await;
-        modest.line("PING", "+PONG\r\n").await;
+        modest.assert_reply("PING", "+PONG\r\n").await;
         let mut greedy = Client::connect(&gateway).await;
         greedy.try_send(&unfinished(2 << 20)).await;
-        assert_eq!(greedy.end().await, "");
-        modest.line("PING", "+PONG\r\n").await;
+        assert_eq!(greedy.read_to_end().await, "");
+        modest.assert_reply("PING", "+PONG\r\n").await;
         assert_eq!(gateway.stats.evicted_clients.get(), 1);
 
-        // Some are needed whatever they take.
-        modest.line("CLIENT NO-EVICT on", "+OK\r\n").await;
-        modest.line(&format!("SET a {}", "x".repeat(40_000)), "+OK\r\n").await;
+        // CLIENT NO-EVICT exempts a client from the limit.
+        modest.assert_reply("CLIENT NO-EVICT on", "+OK\r\n").await;
+        modest.assert_reply(&format!("SET a {}", "x".repeat(40_000)), "+OK\r\n").await;
         let value = "x".repeat(2 << 20);
         modest
             .send(
@@ -84,12 +84,12 @@ fn a_lower_limit_holds_at_once() {
         greedy.send(&unfinished(1 << 20)).await;
         let mut modest = Client::connect(&gateway).await;
         while gateway.sessions.list()[0].input_bytes() < 1 << 20 {
-            modest.line("PING", "+PONG\r\n").await;
+            modest.assert_reply("PING", "+PONG\r\n").await;
         }
-        modest.line("CONFIG SET maxmemory-clients 500kb", "+OK\r\n").await;
-        assert_eq!(greedy.end().await, "");
+        modest.assert_reply("CONFIG SET maxmemory-clients 500kb", "+OK\r\n").await;
+        assert_eq!(greedy.read_to_end().await, "");
         modest
-            .line(
+            .assert_reply(
                 "CONFIG GET maxmemory-clients",
                 "*2\r\n$17\r\nmaxmemory-clients\r\n$6\r\n512000\r\n",
             )
@@ -104,12 +104,12 @@ fn a_short_request_for_much_is_cut_short() {
     for limit in limits {
         with_node(&limit, async |gateway| {
             let mut client = Client::connect(&gateway).await;
-            client.line(&format!("SET a {}", "x".repeat(60_000)), "+OK\r\n").await;
-            // Reads behind a write are answered together with it.
+            client.assert_reply(&format!("SET a {}", "x".repeat(60_000)), "+OK\r\n").await;
+            // Reads pipelined after a write are answered in the same batch.
             let mut greedy = Client::connect(&gateway).await;
             greedy.send(format!("SET b 1\r\n{}", "GET a\r\n".repeat(5_000)).as_bytes()).await;
-            assert_eq!(greedy.end().await, "");
-            client.line("GET b", "$1\r\n1\r\n").await;
+            assert_eq!(greedy.read_to_end().await, "");
+            client.assert_reply("GET b", "$1\r\n1\r\n").await;
             let stats = &gateway.stats;
             assert_eq!(stats.evicted_clients.get() + stats.closed_for_output.get(), 1, "{limit:?}");
         });

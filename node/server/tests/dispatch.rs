@@ -1,4 +1,4 @@
-//! What a client is answered, and in which order it is checked, as Redis 7 does it.
+//! Request dispatch: reply order, validation order and connection handling, as in Redis 7.
 
 mod support;
 
@@ -20,14 +20,14 @@ fn a_request_is_checked_in_the_order_of_redis() {
     with_node(&["--requirepass", "secret"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let unknown = "-ERR unknown command 'foo', with args beginning with: 'a' 'b' \r\n";
-        client.line("foo a b", unknown).await;
-        client.line("get", "-ERR wrong number of arguments for 'get' command\r\n").await;
-        client.line("get a", "-NOAUTH Authentication required.\r\n").await;
+        client.assert_reply("foo a b", unknown).await;
+        client.assert_reply("get", "-ERR wrong number of arguments for 'get' command\r\n").await;
+        client.assert_reply("get a", "-NOAUTH Authentication required.\r\n").await;
         let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
-        client.line("auth other secret", wrong).await;
-        client.line("auth wrong", wrong).await;
-        client.line("auth secret", "+OK\r\n").await;
-        client.line("get a", "$-1\r\n").await;
+        client.assert_reply("auth other secret", wrong).await;
+        client.assert_reply("auth wrong", wrong).await;
+        client.assert_reply("auth secret", "+OK\r\n").await;
+        client.assert_reply("get a", "$-1\r\n").await;
     });
 }
 
@@ -50,7 +50,7 @@ fn what_breaks_the_protocol_is_answered_and_closed() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\n*1\r\n!3\r\n").await;
-        let said = client.end().await;
+        let said = client.read_to_end().await;
         assert_eq!(said, "+OK\r\n-ERR Protocol error: expected '$', got '!'\r\n");
     });
 }
@@ -60,8 +60,8 @@ fn a_client_that_stops_sending_still_gets_its_replies() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\nGET a\r\n").await;
-        client.finish().await;
-        assert_eq!(client.end().await, "+OK\r\n$1\r\n1\r\n");
+        client.shutdown_write().await;
+        assert_eq!(client.read_to_end().await, "+OK\r\n$1\r\n1\r\n");
     });
 }
 
@@ -70,7 +70,7 @@ fn quit_answers_what_came_before_it_and_nothing_after() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\nQUIT\r\nGET a\r\n").await;
-        assert_eq!(client.end().await, "+OK\r\n+OK\r\n");
+        assert_eq!(client.read_to_end().await, "+OK\r\n+OK\r\n");
     });
 }
 
@@ -78,33 +78,34 @@ fn quit_answers_what_came_before_it_and_nothing_after() {
 fn one_client_too_many_is_told_so() {
     with_node(&["--maxclients", "1"], async |gateway| {
         let mut first = Client::connect(&gateway).await;
-        first.line("PING", "+PONG\r\n").await;
+        first.assert_reply("PING", "+PONG\r\n").await;
         let second = Client::connect(&gateway).await;
-        assert_eq!(second.end().await, "-ERR max number of clients reached\r\n");
-        first.line("PING", "+PONG\r\n").await;
+        assert_eq!(second.read_to_end().await, "-ERR max number of clients reached\r\n");
+        first.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
 #[test]
 fn without_a_password_strangers_are_sent_away() {
     with_node(&["--bind", "0.0.0.0"], async |gateway| {
-        // Whoever comes by the machine's own address is one. This only asks for that, and sends nothing.
+        // A non-loopback source address counts as remote. Connecting a UDP socket finds one without
+        // sending anything.
         let socket = std::net::UdpSocket::bind(("0.0.0.0", 0)).expect("a free port");
         let Ok(()) = socket.connect(("192.0.2.1", 9)) else { return };
-        let address = socket.local_addr().expect("it is bound").ip();
+        let address = socket.local_addr().expect("a bound socket").ip();
         if address.is_loopback() {
             return;
         }
         let port = gateway.ports.get().main();
         let connect = async || {
             let stream = tokio::net::TcpStream::connect((address, port)).await;
-            Client::on(stream.expect("the node listens"))
+            Client::from_stream(stream.expect("the node listens"))
         };
-        let told = connect().await.end().await;
+        let told = connect().await.read_to_end().await;
         assert!(told.starts_with("-DENIED "), "{told}");
         let mut local = Client::connect(&gateway).await;
-        local.line("CONFIG SET requirepass secret", "+OK\r\n").await;
-        connect().await.line("AUTH secret", "+OK\r\n").await;
+        local.assert_reply("CONFIG SET requirepass secret", "+OK\r\n").await;
+        connect().await.assert_reply("AUTH secret", "+OK\r\n").await;
     });
 }
 
@@ -114,9 +115,9 @@ fn databases_are_selected_per_connection_and_in_the_log() {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 0\r\nSELECT 3\r\nSET a 3\r\nGET a\r\nSELECT 0\r\nGET a\r\n").await;
         client.expect("+OK\r\n+OK\r\n+OK\r\n$1\r\n3\r\n+OK\r\n$1\r\n0\r\n").await;
-        client.line("SELECT 16", "-ERR DB index is out of range\r\n").await;
-        client.line("SELECT -1", "-ERR DB index is out of range\r\n").await;
-        client.line("SELECT x", "-ERR value is not an integer or out of range\r\n").await;
+        client.assert_reply("SELECT 16", "-ERR DB index is out of range\r\n").await;
+        client.assert_reply("SELECT -1", "-ERR DB index is out of range\r\n").await;
+        client.assert_reply("SELECT x", "-ERR value is not an integer or out of range\r\n").await;
     });
 }
 
@@ -124,17 +125,17 @@ fn databases_are_selected_per_connection_and_in_the_log() {
 fn hello_changes_the_protocol_at_once() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("HELLO 4", "-NOPROTO unsupported protocol version\r\n").await;
+        client.assert_reply("HELLO 4", "-NOPROTO unsupported protocol version\r\n").await;
         let not = "-ERR Protocol version is not an integer or out of range\r\n";
-        client.line("HELLO x", not).await;
-        client.line("HELLO 3 FOO", "-ERR Syntax error in HELLO option 'FOO'\r\n").await;
-        client.line("HELLO 3 SETNAME me", "%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n").await;
+        client.assert_reply("HELLO x", not).await;
+        client.assert_reply("HELLO 3 FOO", "-ERR Syntax error in HELLO option 'FOO'\r\n").await;
+        client.assert_reply("HELLO 3 SETNAME me", "%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n").await;
         client.expect("$7\r\nversion\r\n$5\r\n8.8.0\r\n$5\r\nproto\r\n:3\r\n").await;
         client.expect("$2\r\nid\r\n:1\r\n$4\r\nmode\r\n$7\r\ncluster\r\n").await;
         client.expect("$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n").await;
-        client.line("GET nothing", "_\r\n").await;
-        client.line("RESET", "+RESET\r\n").await;
-        client.line("GET nothing", "$-1\r\n").await;
+        client.assert_reply("GET nothing", "_\r\n").await;
+        client.assert_reply("RESET", "+RESET\r\n").await;
+        client.assert_reply("GET nothing", "$-1\r\n").await;
     });
 }
 
@@ -144,8 +145,8 @@ fn a_command_that_answers_later_holds_back_the_next() {
         let mut client = Client::connect(&gateway).await;
         client.send(b"SET a 1\r\nWAIT 1 20\r\nGET a\r\n").await;
         client.expect("+OK\r\n:0\r\n$1\r\n1\r\n").await;
-        client.line("WAIT 0 0", ":0\r\n").await;
-        client.line("WAIT 1 -1", "-ERR timeout is negative\r\n").await;
+        client.assert_reply("WAIT 0 0", ":0\r\n").await;
+        client.assert_reply("WAIT 1 -1", "-ERR timeout is negative\r\n").await;
     });
 }
 

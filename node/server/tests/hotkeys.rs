@@ -1,4 +1,4 @@
-//! `HOTKEYS`: which keys it finds, and the errors of redis-server 8.8.
+//! `HOTKEYS`: tracking results, and error replies as in redis-server 8.8.
 
 mod support;
 
@@ -8,21 +8,21 @@ use support::{Client, with_node};
 fn keys_are_told_with_what_they_cost() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SET before 1", "+OK\r\n").await;
-        client.line("HOTKEYS GET", "$-1\r\n").await;
-        client.line("HOTKEYS START METRICS 1 NET COUNT 2", "+OK\r\n").await;
+        client.assert_reply("SET before 1", "+OK\r\n").await;
+        client.assert_reply("HOTKEYS GET", "$-1\r\n").await;
+        client.assert_reply("HOTKEYS START METRICS 1 NET COUNT 2", "+OK\r\n").await;
         client
-            .line(
+            .assert_reply(
                 "HOTKEYS RESET",
                 "-ERR hotkey tracking session in progress, stop tracking first\r\n",
             )
             .await;
-        client.line("SET foo 12345", "+OK\r\n").await;
-        client.line("MGET foo bar", "*2\r\n$5\r\n12345\r\n$-1\r\n").await;
-        client.line("GET c", "$-1\r\n").await;
-        client.line("HOTKEYS STOP", "+OK\r\n").await;
-        client.line("SET after 1", "+OK\r\n").await;
-        client.line("HOTKEYS STOP", "$-1\r\n").await;
+        client.assert_reply("SET foo 12345", "+OK\r\n").await;
+        client.assert_reply("MGET foo bar", "*2\r\n$5\r\n12345\r\n$-1\r\n").await;
+        client.assert_reply("GET c", "$-1\r\n").await;
+        client.assert_reply("HOTKEYS STOP", "+OK\r\n").await;
+        client.assert_reply("SET after 1", "+OK\r\n").await;
+        client.assert_reply("HOTKEYS STOP", "$-1\r\n").await;
         client.send(b"HOTKEYS GET\r\n").await;
         let set = "SET foo 12345\r\n+OK\r\n".len();
         let mget = "MGET foo bar\r\n*2\r\n$5\r\n12345\r\n$-1\r\n".len();
@@ -30,16 +30,16 @@ fn keys_are_told_with_what_they_cost() {
         let all = set + mget + get;
         let mut rest = String::new();
         while !rest.contains("by-net-bytes\r\n*4\r\n$3\r\nfoo\r\n:") {
-            rest += &client.some_line().await;
+            rest += &client.read_line().await;
             rest += "\r\n";
         }
         assert!(rest.contains(&format!("total-net-bytes\r\n:{all}\r\n")), "{rest}");
-        // Half of what was read of both, each way.
+        // MGET's request and reply bytes are split evenly between its two keys.
         let half = "MGET foo bar\r\n".len() / 2 + "*2\r\n$5\r\n12345\r\n$-1\r\n".len() / 2;
         assert!(rest.ends_with(&format!(":{}\r\n", set + half)), "{rest}");
         client.expect(&format!("$3\r\nbar\r\n:{half}\r\n")).await;
-        client.line("HOTKEYS RESET", "+OK\r\n").await;
-        client.line("HOTKEYS GET", "$-1\r\n").await;
+        client.assert_reply("HOTKEYS RESET", "+OK\r\n").await;
+        client.assert_reply("HOTKEYS GET", "$-1\r\n").await;
     });
 }
 
@@ -64,7 +64,7 @@ fn wrong_words_are_refused_as_in_redis() {
             ("METRICS 1 CPU SLOTS 1 16384", "Invalid or out of range slot"),
             ("METRICS 1 CPU SLOTS 1 1 SLOTS 1 2", "SLOTS parameter already specified"),
         ] {
-            client.line(&format!("HOTKEYS START {request}"), &format!("-ERR {expected}\r\n")).await;
+            client.assert_reply(&format!("HOTKEYS START {request}"), &format!("-ERR {expected}\r\n")).await;
         }
     });
 }

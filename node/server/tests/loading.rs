@@ -1,4 +1,4 @@
-//! What clients are told while a node reads its data.
+//! Client behavior while a node loads its snapshot (`-LOADING`).
 
 mod support;
 
@@ -9,11 +9,11 @@ use std::sync::{Arc, Condvar, Mutex};
 use quoris_consensus::Offload;
 use quoris_storage::{Disk, DiskFile, DiskLock, OpenMode};
 use quoris_world::Exit;
-use support::{Client, free_port, run, start, world};
+use support::{Client, free_port, run, start, test_env};
 
 const LOADING: &str = "-LOADING Redis is loading the dataset in memory\r\n";
 
-/// Long reads wait until it is opened.
+/// Blocks large disk reads until it is opened.
 #[derive(Debug, Default)]
 struct Gate {
     is_open: Mutex<bool>,
@@ -32,7 +32,7 @@ impl Gate {
     }
 }
 
-/// A disk whose snapshots are behind a gate.
+/// A disk on which large reads of snapshot files wait for a [`Gate`].
 #[derive(Debug)]
 struct SlowDisk(Arc<dyn Disk>, Arc<Gate>);
 
@@ -108,13 +108,13 @@ impl DiskFile for SlowFile {
 fn clients_are_told_that_a_large_snapshot_is_being_read() {
     run(async {
         const BYTES: usize = 17 << 20;
-        let mut world = world();
+        let mut world = test_env();
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(format!("*3\r\n$3\r\nSET\r\n$3\r\nbig\r\n${BYTES}\r\n").as_bytes()).await;
         client.send(&vec![b'x'; BYTES]).await;
-        client.line("", "+OK\r\n").await;
-        client.line("SAVE", "+OK\r\n").await;
+        client.assert_reply("", "+OK\r\n").await;
+        client.assert_reply("SAVE", "+OK\r\n").await;
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
         drop(running.gateway);
@@ -127,34 +127,34 @@ fn clients_are_told_that_a_large_snapshot_is_being_read() {
             tokio::task::spawn_local(
                 async move { start(&world, &["--port", &port.to_string()]).await },
             );
-        let mut client = Client::reach(port).await;
+        let mut client = Client::connect_when_ready(port).await;
         for refused in ["PING", "GET big", "SET a 1", "WATCH a", "FLUSHALL", "SAVE", "DBSIZE"] {
-            client.line(refused, LOADING).await;
+            client.assert_reply(refused, LOADING).await;
         }
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("GET big", LOADING).await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("GET big", LOADING).await;
         let discarded = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-        client.line("EXEC", discarded).await;
-        client.line("CONFIG SET appendfsync no", LOADING).await;
-        client.line("SELECT 0", "+OK\r\n").await;
+        client.assert_reply("EXEC", discarded).await;
+        client.assert_reply("CONFIG SET appendfsync no", LOADING).await;
+        client.assert_reply("SELECT 0", "+OK\r\n").await;
         client.send(b"INFO everything\r\n").await;
-        let info = client.bulk().await;
+        let info = client.read_bulk().await;
         for expected in ["loading:1", "loading_start_time:", "loading_loaded_perc:0.00", "role:"] {
             assert!(info.contains(&format!("\r\n{expected}")), "{expected} in {info}");
         }
         client.send(b"HELLO 2\r\nROLE\r\nCLUSTER INFO\r\nCLIENT LIST\r\nPING\r\n").await;
-        while client.some_line().await != LOADING.trim_end() {}
+        while client.read_line().await != LOADING.trim_end() {}
 
         gate.open();
         let running = starting.await.expect("the node starts");
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"PING\r\n").await;
-        while client.some_line().await != "+PONG" {
+        while client.read_line().await != "+PONG" {
             client.send(b"PING\r\n").await;
         }
-        client.line("STRLEN big", &format!(":{BYTES}\r\n")).await;
+        client.assert_reply("STRLEN big", &format!(":{BYTES}\r\n")).await;
         client.send(b"INFO persistence\r\n").await;
-        let info = client.bulk().await;
+        let info = client.read_bulk().await;
         assert!(info.contains("\r\nloading:0\r\n") && !info.contains("loading_"), "{info}");
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");

@@ -1,4 +1,4 @@
-//! What happens at `maxmemory`. The process says how much memory is in use, so that it is known exactly.
+//! Behavior at `maxmemory`. Fake [`Process`] implementations make the memory usage deterministic.
 
 mod support;
 
@@ -11,7 +11,7 @@ use support::{Client, with_node};
 
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
 
-/// A process that uses as much memory as it is told.
+/// Reports the memory usage that the test sets.
 struct Told(Rc<Cell<u64>>);
 
 impl Process for Told {
@@ -20,20 +20,21 @@ impl Process for Told {
     }
 }
 
-/// One in which nothing but keys takes memory: about as much as they do.
+/// Reports 50 bytes of memory per key.
 struct Counted(Weak<Gateway>);
 
 impl Process for Counted {
     fn memory(&self) -> MemoryUse {
         let Some(gateway) = self.0.upgrade() else { return MemoryUse::default() };
-        // What does not count is added, so that it can be left out.
+        // The node subtracts log and client memory before comparing with the limit, so add them
+        // here.
         let passing = gateway.shard.log_memory_bytes() + gateway.sessions.bytes();
         let allocated = gateway.shard.key_count() * 50 + passing;
         MemoryUse { allocated: allocated as u64, ..MemoryUse::default() }
     }
 }
 
-/// Writes keys, a few of them at a time.
+/// Sends a `SET` for each argument string, in pipelines of 50.
 async fn set(client: &mut Client, keys: impl Iterator<Item = String>) {
     let requests: Vec<_> = keys.map(|key| format!("SET {key}\r\n")).collect();
     for some in requests.chunks(50) {
@@ -42,11 +43,11 @@ async fn set(client: &mut Client, keys: impl Iterator<Item = String>) {
     }
 }
 
-/// Repeats a request until it gets this reply.
+/// Repeats `request` until the first line of the reply is `expected`.
 async fn until(client: &mut Client, request: &str, expected: &str) {
     loop {
         client.send(format!("{request}\r\n").as_bytes()).await;
-        if client.some_line().await == expected {
+        if client.read_line().await == expected {
             return;
         }
         tokio::task::yield_now().await;
@@ -59,45 +60,46 @@ fn without_eviction_what_needs_memory_is_refused() {
         let used = Rc::new(Cell::new(0));
         gateway.observe.set_process(Rc::new(Told(Rc::clone(&used))));
         let mut client = Client::connect(&gateway).await;
-        client.line("SET a 1", "+OK\r\n").await;
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("SET b 1", "+QUEUED\r\n").await;
+        client.assert_reply("SET a 1", "+OK\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("SET b 1", "+QUEUED\r\n").await;
         used.set(200 << 20);
         let refused = FULL.trim_end();
         let mut other = Client::connect(&gateway).await;
         until(&mut other, "SET other 2", refused).await;
         client
-            .line(
+            .assert_reply(
                 "EXEC",
                 "-EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.\r\n",
             )
             .await;
-        client.line("GET a", "$1\r\n1\r\n").await;
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("GET a", FULL).await;
-        client.line("DISCARD", "+OK\r\n").await;
-        // The shard is told a little later, so that scripts end in the same way everywhere.
+        client.assert_reply("GET a", "$1\r\n1\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("GET a", FULL).await;
+        client.assert_reply("DISCARD", "+OK\r\n").await;
+        // The OOM state reaches scripts through the log, slightly later, so that all replicas
+        // agree.
         let write = "EVAL \"return redis.pcall('set','a','3')['err']\" 0";
         client.send(format!("{write}\r\n").as_bytes()).await;
-        // Until then it succeeds, and there is no error.
-        while client.some_line().await != "$55" {
+        // Until then the script's write succeeds.
+        while client.read_line().await != "$55" {
             client.send(format!("{write}\r\n").as_bytes()).await;
             tokio::task::yield_now().await;
         }
         client.expect(&format!("{}\r\n", &refused[1..])).await;
         client
-            .line(
+            .assert_reply(
                 "EVAL \"#!lua\\nreturn 1\" 0",
                 "-OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'\r\n",
             )
             .await;
         client
-            .line("EVAL \"#!lua flags=allow-oom\\nreturn redis.call('del','x')\" 0", ":0\r\n")
+            .assert_reply("EVAL \"#!lua flags=allow-oom\\nreturn redis.call('del','x')\" 0", ":0\r\n")
             .await;
-        client.line("DEL a", ":1\r\n").await;
+        client.assert_reply("DEL a", ":1\r\n").await;
         used.set(0);
         until(&mut client, "SET a 4", "+OK").await;
-        client.line("INFO nothing", "$0\r\n\r\n").await;
+        client.assert_reply("INFO nothing", "$0\r\n\r\n").await;
     });
 }
 
@@ -108,7 +110,7 @@ fn keys_make_room_for_others() {
         gateway.observe.set_process(Rc::new(Counted(Rc::downgrade(&gateway))));
         let mut listener = Client::connect(&gateway).await;
         listener
-            .line(
+            .assert_reply(
                 "SUBSCRIBE __keyevent@0__:evicted",
                 "*3\r\n$9\r\nsubscribe\r\n$22\r\n__keyevent@0__:evicted\r\n:1\r\n",
             )
@@ -136,11 +138,11 @@ fn where_only_keys_that_expire_may_go_the_others_stay() {
             tokio::task::yield_now().await;
         }
         for n in 0..40 {
-            client.line(&format!("EXISTS kept:{n}"), ":1\r\n").await;
+            client.assert_reply(&format!("EXISTS kept:{n}"), ":1\r\n").await;
         }
         for n in 40..60 {
             client.send(format!("SET kept:{n} value\r\n").as_bytes()).await;
-            client.some_line().await;
+            client.read_line().await;
         }
         until(&mut client, "SET one:more value", FULL.trim_end()).await;
     });

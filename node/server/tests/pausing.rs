@@ -1,4 +1,4 @@
-//! `CLIENT PAUSE`: what is held, and what goes on. Taken from redis-server 7.0.15 and 8.2.3.
+//! `CLIENT PAUSE`: which commands it suspends, as observed on redis-server 7.0.15 and 8.2.3.
 
 mod support;
 
@@ -16,7 +16,7 @@ async fn until_held(gateway: &Gateway, count: usize) {
     }
 }
 
-/// Each on a connection of its own, so that one cannot hide behind another.
+/// Sends `line` on a new connection, so that a suspended command does not delay the others.
 async fn say(gateway: &Gateway, line: &str) -> Client {
     let mut client = Client::connect(gateway).await;
     client.send(format!("{line}\r\n").as_bytes()).await;
@@ -27,7 +27,7 @@ async fn say(gateway: &Gateway, line: &str) -> Client {
 fn a_pause_of_writes_holds_what_changes_or_tells_others_something() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
-        operator.line("CLIENT PAUSE 1000000 WRITE", OK).await;
+        operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
         let held = [
             ("SET a 1", "+OK\r\n"),
             ("PUBLISH a b", ":0\r\n"),
@@ -49,7 +49,7 @@ fn a_pause_of_writes_holds_what_changes_or_tells_others_something() {
         ] {
             say(&gateway, line).await.expect(reply).await;
         }
-        operator.line("CLIENT UNPAUSE", OK).await;
+        operator.assert_reply("CLIENT UNPAUSE", OK).await;
         for (client, (_, reply)) in clients.iter_mut().zip(held) {
             client.expect(reply).await;
         }
@@ -60,15 +60,15 @@ fn a_pause_of_writes_holds_what_changes_or_tells_others_something() {
 fn a_script_that_does_not_write_may_be_queued_and_run_meanwhile() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
-        operator.line("CLIENT PAUSE 1000000 WRITE", OK).await;
+        operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
         let mut client = Client::connect(&gateway).await;
-        client.line("MULTI", OK).await;
+        client.assert_reply("MULTI", OK).await;
         let script =
             b"*3\r\n$4\r\nEVAL\r\n$36\r\n#!lua flags=no-writes\nreturn 'read' \r\n$1\r\n0\r\n";
         client.send(script).await;
         client.expect("+QUEUED\r\n").await;
-        client.line("EXEC", "*1\r\n$4\r\nread\r\n").await;
-        operator.line("CLIENT UNPAUSE", OK).await;
+        client.assert_reply("EXEC", "*1\r\n$4\r\nread\r\n").await;
+        operator.assert_reply("CLIENT UNPAUSE", OK).await;
     });
 }
 
@@ -76,13 +76,13 @@ fn a_script_that_does_not_write_may_be_queued_and_run_meanwhile() {
 fn a_pause_of_everything_holds_another_pause() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
-        operator.line("CLIENT PAUSE 100 ALL", OK).await;
+        operator.assert_reply("CLIENT PAUSE 100 ALL", OK).await;
         let mut other = say(&gateway, "CLIENT PAUSE 1000000 WRITE").await;
         until_held(&gateway, 1).await;
         other.expect(OK).await;
-        // So it is a pause of writes only.
-        operator.line("PING", "+PONG\r\n").await;
-        operator.line("CLIENT UNPAUSE", OK).await;
+        // The second pause is now in effect, and it covers only writes.
+        operator.assert_reply("PING", "+PONG\r\n").await;
+        operator.assert_reply("CLIENT UNPAUSE", OK).await;
     });
 }
 
@@ -90,16 +90,16 @@ fn a_pause_of_everything_holds_another_pause() {
 fn those_who_are_held_count_as_blocked() {
     with_node(&[], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
-        operator.line("CLIENT PAUSE 1000000 WRITE", OK).await;
+        operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
         let mut client = say(&gateway, "SET a 1").await;
         until_held(&gateway, 1).await;
         operator.send(b"INFO clients\r\n").await;
-        let info = operator.bulk().await;
+        let info = operator.read_bulk().await;
         assert!(info.contains("\r\nblocked_clients:1\r\n"), "{info}");
         operator.send(b"CLIENT LIST ID 2\r\n").await;
-        let line = operator.bulk().await;
+        let line = operator.read_bulk().await;
         assert!(line.contains(" flags=b "), "{line}");
-        operator.line("CLIENT UNPAUSE", OK).await;
+        operator.assert_reply("CLIENT UNPAUSE", OK).await;
         client.expect(OK).await;
     });
 }
@@ -108,18 +108,18 @@ fn those_who_are_held_count_as_blocked() {
 fn nothing_expires_while_writes_are_held() {
     with_node(&["--enable-debug-command", "yes", "--hz", "500"], async |gateway| {
         let mut operator = Client::connect(&gateway).await;
-        operator.line("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;
-        operator.line("SET key value PX 1", OK).await;
-        operator.line("CLIENT PAUSE 1000000 WRITE", OK).await;
-        operator.line("DEBUG SET-ACTIVE-EXPIRE 1", OK).await;
+        operator.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;
+        operator.assert_reply("SET key value PX 1", OK).await;
+        operator.assert_reply("CLIENT PAUSE 1000000 WRITE", OK).await;
+        operator.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", OK).await;
         let now_ms = || gateway.shard.unix_ms(tokio::time::Instant::now());
         let start_ms = now_ms();
         while now_ms() < start_ms + 20 {
             tokio::task::yield_now().await;
         }
-        operator.line("GET key", "$-1\r\n").await;
+        operator.assert_reply("GET key", "$-1\r\n").await;
         assert_eq!(gateway.shard.counts.expired_keys.get(), 0);
-        operator.line("CLIENT UNPAUSE", OK).await;
+        operator.assert_reply("CLIENT UNPAUSE", OK).await;
         while gateway.shard.counts.expired_keys.get() == 0 {
             tokio::task::yield_now().await;
         }

@@ -1,21 +1,21 @@
-//! Snapshots that clients ask for, and what is told of them.
+//! `SAVE`, `BGSAVE`, `BGREWRITEAOF` and their `INFO persistence` fields.
 
 mod support;
 
 use quoris_storage::MemoryDisk;
 use quoris_storage::disk::Fault;
 use quoris_world::Exit;
-use support::{Client, run, start, with_node, world_on};
+use support::{Client, run, start, with_node, test_env_on};
 
-/// A number in `INFO persistence`.
+/// Returns a numeric field of `INFO persistence`.
 async fn field(client: &mut Client, name: &str) -> i64 {
     client.send(b"INFO persistence\r\n").await;
-    let text = client.bulk().await;
+    let text = client.read_bulk().await;
     let value = text.split("\r\n").find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{name} in {text}"))
 }
 
-/// Waits until nothing is under way.
+/// Waits until no save or rewrite is in progress.
 async fn idle(client: &mut Client) {
     while field(client, "rdb_bgsave_in_progress").await > 0
         || field(client, "aof_rewrite_in_progress").await > 0
@@ -28,21 +28,21 @@ async fn idle(client: &mut Client) {
 fn save_answers_when_the_snapshot_is_there() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SET a 1", "+OK\r\n").await;
+        client.assert_reply("SET a 1", "+OK\r\n").await;
         assert_eq!(field(&mut client, "rdb_saves").await, 0);
         assert_eq!(field(&mut client, "rdb_changes_since_last_save").await, 1);
-        client.line("SAVE", "+OK\r\n").await;
+        client.assert_reply("SAVE", "+OK\r\n").await;
         assert_eq!(field(&mut client, "rdb_saves").await, 1);
         assert_eq!(field(&mut client, "rdb_changes_since_last_save").await, 0);
         let index = field(&mut client, "quoris_snapshot_index").await;
         assert!(index > 0);
-        client.line("SET a 2", "+OK\r\n").await;
-        client.line("SAVE", "+OK\r\n").await;
+        client.assert_reply("SET a 2", "+OK\r\n").await;
+        client.assert_reply("SAVE", "+OK\r\n").await;
         assert!(field(&mut client, "quoris_snapshot_index").await > index);
-        // Nothing new: the one that is there will do.
-        client.line("SAVE", "+OK\r\n").await;
+        // Without new writes, SAVE reuses the existing snapshot.
+        client.assert_reply("SAVE", "+OK\r\n").await;
         assert_eq!(field(&mut client, "rdb_saves").await, 3);
-        client.line("GET a", "$1\r\n2\r\n").await;
+        client.assert_reply("GET a", "$1\r\n2\r\n").await;
     });
 }
 
@@ -50,7 +50,7 @@ fn save_answers_when_the_snapshot_is_there() {
 fn one_snapshot_is_taken_at_a_time() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SET a 1", "+OK\r\n").await;
+        client.assert_reply("SET a 1", "+OK\r\n").await;
         client.send(b"BGSAVE\r\nBGSAVE\r\nSAVE\r\nBGREWRITEAOF\r\n").await;
         client.expect("+Background saving started\r\n").await;
         client.expect("-ERR Background save already in progress\r\n").await;
@@ -67,11 +67,11 @@ fn one_snapshot_is_taken_at_a_time() {
         idle(&mut client).await;
         assert_eq!(field(&mut client, "rdb_saves").await, 2);
         assert_eq!(field(&mut client, "aof_rewrites").await, 2);
-        client.line("BGSAVE now", "-ERR syntax error\r\n").await;
-        client.line("SAVE now", "-ERR wrong number of arguments for 'save' command\r\n").await;
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("SAVE", "-ERR Command not allowed inside a transaction\r\n").await;
-        client.line("DISCARD", "+OK\r\n").await;
+        client.assert_reply("BGSAVE now", "-ERR syntax error\r\n").await;
+        client.assert_reply("SAVE now", "-ERR wrong number of arguments for 'save' command\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("SAVE", "-ERR Command not allowed inside a transaction\r\n").await;
+        client.assert_reply("DISCARD", "+OK\r\n").await;
     });
 }
 
@@ -80,11 +80,11 @@ fn the_last_save_is_the_start_until_there_is_one() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let started = (gateway.shard.started_ms / 1000) as i64;
-        client.line("LASTSAVE", &format!(":{started}\r\n")).await;
-        client.line("SAVE", "+OK\r\n").await;
+        client.assert_reply("LASTSAVE", &format!(":{started}\r\n")).await;
+        client.assert_reply("SAVE", "+OK\r\n").await;
         let saved = field(&mut client, "rdb_last_save_time").await;
         assert!(saved >= started);
-        client.line("LASTSAVE", &format!(":{saved}\r\n")).await;
+        client.assert_reply("LASTSAVE", &format!(":{saved}\r\n")).await;
     });
 }
 
@@ -92,17 +92,17 @@ fn the_last_save_is_the_start_until_there_is_one() {
 fn a_save_that_finds_the_disk_full_says_so_and_the_next_may_work() {
     run(async {
         let disk = MemoryDisk::new();
-        let running = start(&world_on(&disk), &[]).await;
+        let running = start(&test_env_on(&disk), &[]).await;
         let mut client = Client::connect(&running.gateway).await;
-        client.line("SET a 1", "+OK\r\n").await;
+        client.assert_reply("SET a 1", "+OK\r\n").await;
         disk.fail_writes(Fault::NoSpace, 1);
-        client.line("SAVE", "-ERR the snapshot could not be taken, see the log\r\n").await;
+        client.assert_reply("SAVE", "-ERR failed to write the snapshot, see the server log\r\n").await;
         client.send(b"INFO persistence\r\n").await;
-        assert!(client.bulk().await.contains("rdb_last_bgsave_status:err\r\n"));
-        client.line("SET a 2", "+OK\r\n").await;
-        client.line("SAVE", "+OK\r\n").await;
+        assert!(client.read_bulk().await.contains("rdb_last_bgsave_status:err\r\n"));
+        client.assert_reply("SET a 2", "+OK\r\n").await;
+        client.assert_reply("SAVE", "+OK\r\n").await;
         client.send(b"INFO persistence\r\n").await;
-        assert!(client.bulk().await.contains("rdb_last_bgsave_status:ok\r\n"));
+        assert!(client.read_bulk().await.contains("rdb_last_bgsave_status:ok\r\n"));
         running.gateway.stop(Exit::Shutdown);
         running.task.await.expect("the node stops without a panic");
     });

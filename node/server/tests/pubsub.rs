@@ -1,12 +1,12 @@
-//! Publish and subscribe on one node, with several clients.
+//! Pub/sub on a single node.
 
 mod support;
 
 use std::rc::Rc;
 
-use support::{Border, Client, with_node};
+use support::{SplitRoutes, Client, with_node};
 
-/// A confirmation or a message as RESP2 writes it.
+/// Encodes a RESP2 array. Elements that start with `:` are integers.
 fn array(words: &[&str]) -> String {
     let words: String = words
         .iter()
@@ -19,7 +19,7 @@ fn array(words: &[&str]) -> String {
     format!("*{count}\r\n{words}")
 }
 
-/// The same in RESP3.
+/// Like [`array`], as a RESP3 push message.
 fn push(words: &[&str]) -> String {
     array(words).replacen('*', ">", 1)
 }
@@ -31,12 +31,12 @@ fn messages_reach_channels_and_patterns_in_the_order_of_the_publisher() {
         let mut publisher = Client::connect(&gateway).await;
         let confirmed =
             [array(&["subscribe", "news", ":1"]), array(&["subscribe", "old", ":2"])].concat();
-        subscriber.line("SUBSCRIBE news old", &confirmed).await;
-        subscriber.line("PSUBSCRIBE n?w*", &array(&["psubscribe", "n?w*", ":3"])).await;
-        publisher.line("PUBLISH news 1", ":2\r\n").await;
-        publisher.line("PUBLISH newt 2", ":1\r\n").await;
-        publisher.line("PUBLISH other 3", ":0\r\n").await;
-        publisher.line("PUBLISH old 4", ":1\r\n").await;
+        subscriber.assert_reply("SUBSCRIBE news old", &confirmed).await;
+        subscriber.assert_reply("PSUBSCRIBE n?w*", &array(&["psubscribe", "n?w*", ":3"])).await;
+        publisher.assert_reply("PUBLISH news 1", ":2\r\n").await;
+        publisher.assert_reply("PUBLISH newt 2", ":1\r\n").await;
+        publisher.assert_reply("PUBLISH other 3", ":0\r\n").await;
+        publisher.assert_reply("PUBLISH old 4", ":1\r\n").await;
         let messages = [
             array(&["message", "news", "1"]),
             array(&["pmessage", "n?w*", "news", "1"]),
@@ -58,20 +58,20 @@ fn ends_of_subscriptions_are_confirmed_one_by_one() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         let none = "*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:0\r\n";
-        client.line("UNSUBSCRIBE", none).await;
-        client.line("PUNSUBSCRIBE a", &array(&["punsubscribe", "a", ":0"])).await;
-        client.line("SUBSCRIBE b", &array(&["subscribe", "b", ":1"])).await;
-        client.line("SUBSCRIBE b", &array(&["subscribe", "b", ":1"])).await;
-        client.line("SUBSCRIBE a", &array(&["subscribe", "a", ":2"])).await;
-        client.line("SSUBSCRIBE s", &array(&["ssubscribe", "s", ":1"])).await;
+        client.assert_reply("UNSUBSCRIBE", none).await;
+        client.assert_reply("PUNSUBSCRIBE a", &array(&["punsubscribe", "a", ":0"])).await;
+        client.assert_reply("SUBSCRIBE b", &array(&["subscribe", "b", ":1"])).await;
+        client.assert_reply("SUBSCRIBE b", &array(&["subscribe", "b", ":1"])).await;
+        client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":2"])).await;
+        client.assert_reply("SSUBSCRIBE s", &array(&["ssubscribe", "s", ":1"])).await;
         let ends = [array(&["unsubscribe", "a", ":1"]), array(&["unsubscribe", "b", ":0"])];
-        client.line("UNSUBSCRIBE", &ends.concat()).await;
-        client.line("PUNSUBSCRIBE", "*3\r\n$12\r\npunsubscribe\r\n$-1\r\n:0\r\n").await;
-        // It still listens to the channel of the shard.
-        client.line("PING", &array(&["pong", ""])).await;
-        client.line("SUNSUBSCRIBE s", &array(&["sunsubscribe", "s", ":0"])).await;
-        client.line("PING", "+PONG\r\n").await;
-        client.line("PUBSUB CHANNELS", "*0\r\n").await;
+        client.assert_reply("UNSUBSCRIBE", &ends.concat()).await;
+        client.assert_reply("PUNSUBSCRIBE", "*3\r\n$12\r\npunsubscribe\r\n$-1\r\n:0\r\n").await;
+        // The shard channel keeps the client in subscriber mode.
+        client.assert_reply("PING", &array(&["pong", ""])).await;
+        client.assert_reply("SUNSUBSCRIBE s", &array(&["sunsubscribe", "s", ":0"])).await;
+        client.assert_reply("PING", "+PONG\r\n").await;
+        client.assert_reply("PUBSUB CHANNELS", "*0\r\n").await;
     });
 }
 
@@ -79,7 +79,7 @@ fn ends_of_subscriptions_are_confirmed_one_by_one() {
 fn a_subscriber_in_resp2_may_do_little_else() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
+        client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
         for (line, name) in [
             ("GET a", "get"),
             ("config GET maxclients", "config|get"),
@@ -89,16 +89,16 @@ fn a_subscriber_in_resp2_may_do_little_else() {
             let error = format!(
                 "-ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context\r\n"
             );
-            client.line(line, &error).await;
+            client.assert_reply(line, &error).await;
         }
-        client.line("PING", &array(&["pong", ""])).await;
-        client.line("PING hi", &array(&["pong", "hi"])).await;
-        client.line("PING a b", "-ERR wrong number of arguments for 'ping' command\r\n").await;
-        client.line("RESET", "+RESET\r\n").await;
-        client.line("GET a", "$-1\r\n").await;
-        client.line("PUBSUB NUMSUB a", "*2\r\n$1\r\na\r\n:0\r\n").await;
-        client.line("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
-        client.line("QUIT", "+OK\r\n").await;
+        client.assert_reply("PING", &array(&["pong", ""])).await;
+        client.assert_reply("PING hi", &array(&["pong", "hi"])).await;
+        client.assert_reply("PING a b", "-ERR wrong number of arguments for 'ping' command\r\n").await;
+        client.assert_reply("RESET", "+RESET\r\n").await;
+        client.assert_reply("GET a", "$-1\r\n").await;
+        client.assert_reply("PUBSUB NUMSUB a", "*2\r\n$1\r\na\r\n:0\r\n").await;
+        client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
+        client.assert_reply("QUIT", "+OK\r\n").await;
     });
 }
 
@@ -108,20 +108,20 @@ fn in_resp3_messages_are_pushed_between_replies() {
         let mut client = Client::connect(&gateway).await;
         client.send(b"HELLO 3\r\n").await;
         client.send(b"SET a 1\r\n").await;
-        while client.some_line().await != "+OK" {}
-        client.line("SUBSCRIBE a", &push(&["subscribe", "a", ":1"])).await;
-        client.line("GET a", "$1\r\n1\r\n").await;
+        while client.read_line().await != "+OK" {}
+        client.assert_reply("SUBSCRIBE a", &push(&["subscribe", "a", ":1"])).await;
+        client.assert_reply("GET a", "$1\r\n1\r\n").await;
         // A message to itself follows the reply, as in Redis since 7.2.
         let own = [":1\r\n".to_owned(), push(&["message", "a", "x"])].concat();
-        client.line("PUBLISH a x", &own).await;
-        client.line("UNSUBSCRIBE b", &push(&["unsubscribe", "b", ":1"])).await;
-        client.line("PUNSUBSCRIBE", ">3\r\n$12\r\npunsubscribe\r\n_\r\n:1\r\n").await;
-        client.line("PING", "+PONG\r\n").await;
-        // Messages come even to those who want no replies.
+        client.assert_reply("PUBLISH a x", &own).await;
+        client.assert_reply("UNSUBSCRIBE b", &push(&["unsubscribe", "b", ":1"])).await;
+        client.assert_reply("PUNSUBSCRIBE", ">3\r\n$12\r\npunsubscribe\r\n_\r\n:1\r\n").await;
+        client.assert_reply("PING", "+PONG\r\n").await;
+        // CLIENT REPLY OFF does not suppress messages from other clients.
         client.send(b"CLIENT REPLY OFF\r\nPUBLISH a y\r\nSUBSCRIBE b\r\n").await;
         let mut publisher = Client::connect(&gateway).await;
         client.expect(&push(&["subscribe", "b", ":2"])).await;
-        publisher.line("PUBLISH b z", ":1\r\n").await;
+        publisher.assert_reply("PUBLISH b z", ":1\r\n").await;
         client.expect(&push(&["message", "b", "z"])).await;
     });
 }
@@ -135,40 +135,40 @@ fn pubsub_tells_who_listens_to_what() {
             client.send(format!("{line}\r\n").as_bytes()).await;
             let words = line.split(' ').count() - 1;
             for _ in 0..words * 6 {
-                client.some_line().await;
+                client.read_line().await;
             }
             subscribers.push(client);
         }
         let mut client = Client::connect(&gateway).await;
-        client.line("PUBSUB CHANNELS", "*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
-        client.line("PUBSUB CHANNELS [b-z]", "*1\r\n$1\r\nb\r\n").await;
-        client.line("PUBSUB NUMSUB b c", "*4\r\n$1\r\nb\r\n:2\r\n$1\r\nc\r\n:0\r\n").await;
-        client.line("PUBSUB NUMSUB", "*0\r\n").await;
-        client.line("PUBSUB NUMPAT", ":2\r\n").await;
-        client.line("PUBSUB SHARDCHANNELS", "*1\r\n$1\r\ns\r\n").await;
-        client.line("PUBSUB SHARDNUMSUB s", "*2\r\n$1\r\ns\r\n:1\r\n").await;
-        client.line("PUBSUB FOO", "-ERR unknown subcommand 'FOO'. Try PUBSUB HELP.\r\n").await;
+        client.assert_reply("PUBSUB CHANNELS", "*2\r\n$1\r\na\r\n$1\r\nb\r\n").await;
+        client.assert_reply("PUBSUB CHANNELS [b-z]", "*1\r\n$1\r\nb\r\n").await;
+        client.assert_reply("PUBSUB NUMSUB b c", "*4\r\n$1\r\nb\r\n:2\r\n$1\r\nc\r\n:0\r\n").await;
+        client.assert_reply("PUBSUB NUMSUB", "*0\r\n").await;
+        client.assert_reply("PUBSUB NUMPAT", ":2\r\n").await;
+        client.assert_reply("PUBSUB SHARDCHANNELS", "*1\r\n$1\r\ns\r\n").await;
+        client.assert_reply("PUBSUB SHARDNUMSUB s", "*2\r\n$1\r\ns\r\n:1\r\n").await;
+        client.assert_reply("PUBSUB FOO", "-ERR unknown subcommand 'FOO'. Try PUBSUB HELP.\r\n").await;
         let wrong = "-ERR unknown subcommand or wrong number of arguments for 'CHANNELS'. Try PUBSUB HELP.\r\n";
-        client.line("PUBSUB CHANNELS a b", wrong).await;
+        client.assert_reply("PUBSUB CHANNELS a b", wrong).await;
         client.send(b"INFO stats\r\n").await;
-        let info = client.bulk().await;
+        let info = client.read_bulk().await;
         for field in ["pubsub_channels:2", "pubsub_patterns:2", "pubsubshard_channels:1"] {
             assert!(info.contains(&format!("{field}\r\n")), "{info}");
         }
         client.send(b"CLIENT LIST TYPE pubsub\r\n").await;
-        let list = client.bulk().await;
+        let list = client.read_bulk().await;
         let fields = ["sub=2 psub=0 ssub=0", "sub=1 psub=0", "sub=0 psub=2", "psub=0 ssub=1"];
         assert_eq!(list.lines().count(), 4, "{list}");
         for (line, fields) in list.lines().zip(fields) {
             assert!(line.contains(fields) && line.contains(" flags=P "), "{line}");
         }
-        // When they go, so do their subscriptions.
-        client.line("CLIENT KILL TYPE pubsub", ":4\r\n").await;
+        // Disconnecting removes a client's subscriptions.
+        client.assert_reply("CLIENT KILL TYPE pubsub", ":4\r\n").await;
         for subscriber in subscribers {
-            subscriber.end().await;
+            subscriber.read_to_end().await;
         }
-        client.line("PUBSUB CHANNELS", "*0\r\n").await;
-        client.line("PUBSUB NUMPAT", ":0\r\n").await;
+        client.assert_reply("PUBSUB CHANNELS", "*0\r\n").await;
+        client.assert_reply("PUBSUB NUMPAT", ":0\r\n").await;
     });
 }
 
@@ -179,23 +179,23 @@ fn a_subscriber_that_does_not_read_is_cut_off() {
         let mut lazy = Client::connect(&gateway).await;
         let mut keen = Client::connect(&gateway).await;
         for client in [&mut lazy, &mut keen] {
-            client.line("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
+            client.assert_reply("SUBSCRIBE a", &array(&["subscribe", "a", ":1"])).await;
         }
         let mut publisher = Client::connect(&gateway).await;
         let payload = "x".repeat(200_000);
         let message = array(&["message", "a", &payload]);
         let mut receivers = 2;
-        // A socket takes some megabytes before it is full.
+        // The socket buffers absorb several megabytes first.
         for _ in 0..2000 {
             publisher.send(array(&["PUBLISH", "a", &payload]).as_bytes()).await;
             keen.expect(&message).await;
-            receivers = publisher.some_line().await[1..].parse().expect("a count");
+            receivers = publisher.read_line().await[1..].parse().expect("a count");
             if receivers == 1 {
                 break;
             }
         }
-        assert_eq!(receivers, 1, "nobody was cut off");
-        publisher.line("PUBSUB NUMSUB a", "*2\r\n$1\r\na\r\n:1\r\n").await;
+        assert_eq!(receivers, 1, "the slow subscriber is still connected");
+        publisher.assert_reply("PUBSUB NUMSUB a", "*2\r\n$1\r\na\r\n:1\r\n").await;
     });
 }
 
@@ -204,30 +204,30 @@ fn channels_of_a_shard_go_where_their_slots_are() {
     with_node(&[], async |gateway| {
         let mut subscriber = Client::connect(&gateway).await;
         let mut publisher = Client::connect(&gateway).await;
-        // Once it has written, the node has heard what its own topology says.
-        publisher.line("SET bar 1", "+OK\r\n").await;
+        // After a write, the node has loaded its topology and will not overwrite the test's routes.
+        publisher.assert_reply("SET bar 1", "+OK\r\n").await;
         // foo is in slot 12182, bar in 5061.
-        gateway.set_routes(Rc::new(Border(6000)));
+        gateway.set_routes(Rc::new(SplitRoutes(6000)));
         let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         let moved = "-MOVED 12182 10.0.0.9:7009\r\n";
-        subscriber.line("SSUBSCRIBE bar foo", crossing).await;
-        subscriber.line("SSUBSCRIBE foo", moved).await;
+        subscriber.assert_reply("SSUBSCRIBE bar foo", crossing).await;
+        subscriber.assert_reply("SSUBSCRIBE foo", moved).await;
         let confirmed =
             [array(&["ssubscribe", "bar", ":1"]), array(&["ssubscribe", "{bar}1", ":2"])];
-        subscriber.line("SSUBSCRIBE bar {bar}1", &confirmed.concat()).await;
-        publisher.line("SPUBLISH foo 1", moved).await;
-        publisher.line("SPUBLISH bar 1", ":1\r\n").await;
-        publisher.line("PUBLISH bar 2", ":0\r\n").await;
-        publisher.line("SPUBLISH {bar}1 3", ":1\r\n").await;
+        subscriber.assert_reply("SSUBSCRIBE bar {bar}1", &confirmed.concat()).await;
+        publisher.assert_reply("SPUBLISH foo 1", moved).await;
+        publisher.assert_reply("SPUBLISH bar 1", ":1\r\n").await;
+        publisher.assert_reply("PUBLISH bar 2", ":0\r\n").await;
+        publisher.assert_reply("SPUBLISH {bar}1 3", ":1\r\n").await;
         let messages = [array(&["smessage", "bar", "1"]), array(&["smessage", "{bar}1", "3"])];
         subscriber.expect(&messages.concat()).await;
-        // A channel of the whole cluster has no slot.
-        publisher.line("PUBLISH foo 1", ":0\r\n").await;
-        gateway.set_routes(Rc::new(Border(5000)));
+        // Regular channels are not routed by slot.
+        publisher.assert_reply("PUBLISH foo 1", ":0\r\n").await;
+        gateway.set_routes(Rc::new(SplitRoutes(5000)));
         let ends =
             [array(&["sunsubscribe", "bar", ":1"]), array(&["sunsubscribe", "{bar}1", ":0"])];
         subscriber.expect(&ends.concat()).await;
-        subscriber.line("PING", "+PONG\r\n").await;
+        subscriber.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -236,9 +236,9 @@ fn a_message_of_a_shard_to_itself_follows_the_reply_too() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         client.send(b"HELLO 3\r\nECHO ready\r\n").await;
-        while client.some_line().await != "ready" {}
-        client.line("SSUBSCRIBE a", &push(&["ssubscribe", "a", ":1"])).await;
+        while client.read_line().await != "ready" {}
+        client.assert_reply("SSUBSCRIBE a", &push(&["ssubscribe", "a", ":1"])).await;
         let own = [":1\r\n".to_owned(), push(&["smessage", "a", "x"])].concat();
-        client.line("SPUBLISH a x", &own).await;
+        client.assert_reply("SPUBLISH a x", &own).await;
     });
 }

@@ -1,19 +1,20 @@
-//! Commands of Redis that say no, or that have nothing to tell.
+//! Commands that are rejected or have trivial replies on a fresh node: `REPLICAOF`, `FAILOVER`,
+//! `MODULE` and `ACL`.
 
 mod support;
 
 use support::{Client, with_node};
 
-/// Sends each request, and compares the answers.
+/// Sends each request and asserts its reply.
 async fn check(client: &mut Client, table: &[(&str, &str)]) {
     for (request, expected) in table {
-        client.line(request, &format!("{expected}\r\n")).await;
+        client.assert_reply(request, &format!("{expected}\r\n")).await;
     }
 }
 
 #[test]
 fn who_has_data_is_not_made_to_follow() {
-    const NOT_EMPTY: &str = "-ERR only an empty node begins to follow another server: see FLUSHALL, FUNCTION FLUSH and cluster-cli import";
+    const NOT_EMPTY: &str = "-ERR REPLICAOF requires an empty node: see FLUSHALL, FUNCTION FLUSH and cluster-cli import";
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         check(
@@ -102,7 +103,7 @@ fn a_node_begins_with_one_user() {
         )
         .await;
         client.send(b"ACL GENPASS\r\nACL GENPASS 5\r\n").await;
-        let (long, short) = (client.bulk().await, client.bulk().await);
+        let (long, short) = (client.read_bulk().await, client.read_bulk().await);
         assert_eq!((long.len(), short.len()), (64, 2));
         assert!(long.bytes().all(|digit| digit.is_ascii_hexdigit()), "{long}");
     });
@@ -112,13 +113,13 @@ fn a_node_begins_with_one_user() {
 fn the_default_users_password_shows_as_its_digest() {
     with_node(&["--requirepass", "secret"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("ACL WHOAMI", "-NOAUTH Authentication required.\r\n").await;
-        client.line("AUTH secret", "+OK\r\n").await;
+        client.assert_reply("ACL WHOAMI", "-NOAUTH Authentication required.\r\n").await;
+        client.assert_reply("AUTH secret", "+OK\r\n").await;
         client.send(b"ACL LIST\r\n").await;
         client.expect("*1\r\n").await;
         let digest = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
         assert_eq!(
-            client.bulk().await,
+            client.read_bulk().await,
             format!("user default on sanitize-payload #{digest} ~* &* +@all")
         );
     });
@@ -131,13 +132,13 @@ fn a_category_is_the_commands_that_say_they_are_in_it() {
         client.send(b"ACL CAT\r\n").await;
         client.expect("*21\r\n").await;
         for _ in 0..21 {
-            client.bulk().await;
+            client.read_bulk().await;
         }
         client.send(b"ACL CAT hyperloglog\r\n").await;
         client.expect("*5\r\n").await;
         let mut names = Vec::new();
         for _ in 0..5 {
-            names.push(client.bulk().await);
+            names.push(client.read_bulk().await);
         }
         names.sort();
         assert_eq!(names, ["pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest"]);

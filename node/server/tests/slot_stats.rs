@@ -1,20 +1,21 @@
-//! `CLUSTER SLOT-STATS`: what is counted for whom, and the errors of redis-server 8.2.
+//! `CLUSTER SLOT-STATS`: per-slot accounting, and error replies as in redis-server 8.2.
 
 mod support;
 
 use support::{Client, with_node};
 
 async fn integer(client: &mut Client) -> i64 {
-    client.some_line().await.trim_matches([':', '\r', '\n']).parse().expect("an integer")
+    client.read_line().await.trim_matches([':', '\r', '\n']).parse().expect("an integer")
 }
 
-/// The figures of one slot, by name; what varies is only told to be there.
+/// Formats the statistics of one slot. Nondeterministic values are reduced to whether they are
+/// nonzero.
 async fn figures(client: &mut Client, slot: u16) -> String {
     client.send(format!("CLUSTER SLOT-STATS SLOTSRANGE {slot} {slot}\r\n").as_bytes()).await;
     client.expect(&format!("*1\r\n*2\r\n:{slot}\r\n*10\r\n")).await;
     let mut told = Vec::new();
     for varies in [false, true, false, false, true] {
-        let name = client.bulk().await;
+        let name = client.read_bulk().await;
         let number = integer(client).await;
         let number = if varies { (number > 0).to_string() } else { number.to_string() };
         told.push(format!("{name} {number}"));
@@ -27,9 +28,9 @@ fn a_slot_pays_for_its_keys() {
     with_node(&["--cluster-slot-stats-enabled", "yes"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         // `foo` is in 12182, `bar` in 5061.
-        client.line("SET foo 12345", "+OK\r\n").await;
-        client.line("GET foo", "$5\r\n12345\r\n").await;
-        client.line("GET bar", "$-1\r\n").await;
+        client.assert_reply("SET foo 12345", "+OK\r\n").await;
+        client.assert_reply("GET foo", "$5\r\n12345\r\n").await;
+        client.assert_reply("GET bar", "$-1\r\n").await;
         let (sent, received) =
             ("SET foo 12345\r\nGET foo\r\n".len(), "+OK\r\n$5\r\n12345\r\n".len());
         assert_eq!(
@@ -43,15 +44,15 @@ fn a_slot_pays_for_its_keys() {
         client.send(format!("{by_bytes}\r\n").as_bytes()).await;
         client.expect("*2\r\n*2\r\n:12182\r\n*10\r\n").await;
         for _ in 0..5 {
-            client.bulk().await;
+            client.read_bulk().await;
             integer(&mut client).await;
         }
         client.expect("*2\r\n:5061\r\n*10\r\n").await;
         for _ in 0..5 {
-            client.bulk().await;
+            client.read_bulk().await;
             integer(&mut client).await;
         }
-        client.line("CONFIG RESETSTAT", "+OK\r\n").await;
+        client.assert_reply("CONFIG RESETSTAT", "+OK\r\n").await;
         let after = figures(&mut client, 12182).await;
         assert_eq!(
             after,
@@ -64,10 +65,10 @@ fn a_slot_pays_for_its_keys() {
 fn without_the_directive_keys_are_counted() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SET foo 1", "+OK\r\n").await;
+        client.assert_reply("SET foo 1", "+OK\r\n").await;
         let reply = "*1\r\n*2\r\n:12182\r\n*2\r\n$9\r\nkey-count\r\n:1\r\n";
-        client.line("CLUSTER SLOT-STATS slotsrange 12182 12182", reply).await;
-        client.line("CLUSTER SLOT-STATS ORDERBY key-count LIMIT 1", reply).await;
+        client.assert_reply("CLUSTER SLOT-STATS slotsrange 12182 12182", reply).await;
+        client.assert_reply("CLUSTER SLOT-STATS ORDERBY key-count LIMIT 1", reply).await;
         for (request, expected) in [
             ("", "wrong number of arguments for 'cluster|slot-stats' command"),
             ("SLOTSRANGE 0 20000", "Invalid or out of range slot"),
@@ -86,7 +87,7 @@ fn without_the_directive_keys_are_counted() {
             ("ORDERBY key-count FOO", "syntax error"),
         ] {
             client
-                .line(&format!("CLUSTER SLOT-STATS {request}"), &format!("-ERR {expected}\r\n"))
+                .assert_reply(&format!("CLUSTER SLOT-STATS {request}"), &format!("-ERR {expected}\r\n"))
                 .await;
         }
     });

@@ -1,4 +1,4 @@
-//! Clients that come by TLS, with certificates of all kinds.
+//! TLS for client connections: certificates, client authentication and reloading.
 
 #[path = "../../../tests/src/certificates.rs"]
 #[allow(dead_code, reason = "other tests use the rest")]
@@ -16,7 +16,7 @@ use quoris_gateway::Gateway;
 use quoris_server::Node;
 use quoris_storage::{Disk, MemoryDisk, OpenMode};
 use quoris_world::Exit;
-use support::{Client, free_port, run, start, world_on};
+use support::{Client, free_port, run, start, test_env_on};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -25,7 +25,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-/// The files that the nodes here are told of.
+/// The TLS flags of every node in these tests.
 const FILES: [&str; 8] = [
     "--tls-cert-file",
     "/tls/node.crt",
@@ -41,7 +41,7 @@ fn der(identity: &Identity) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(identity.certificate.as_bytes()).expect("a certificate")
 }
 
-/// A node's disk, and those who vouch for it and its clients.
+/// A node's disk, and the CA that issues its server and client certificates.
 struct Scene {
     memory: MemoryDisk,
     disk: Arc<dyn Disk>,
@@ -74,7 +74,7 @@ impl Scene {
     /// Runs a test against a node with these additional flags.
     fn with_node(&self, flags: &[&str], test: impl AsyncFnOnce(Rc<Gateway>)) {
         run(async {
-            let world = world_on(&self.memory);
+            let world = test_env_on(&self.memory);
             let port = free_port().to_string();
             let running =
                 start(&world, &[&["--tls-port", &port], &FILES[..], flags].concat()).await;
@@ -84,9 +84,9 @@ impl Scene {
         });
     }
 
-    /// Comes by TLS, showing `identity`, if the node lets it.
+    /// Connects with TLS, optionally presenting a client certificate.
     async fn reach(&self, gateway: &Gateway, identity: Option<&Identity>) -> io::Result<Client> {
-        Ok(Client::on(self.connect(gateway, identity).await?))
+        Ok(Client::from_stream(self.connect(gateway, identity).await?))
     }
 
     async fn connect(
@@ -116,17 +116,18 @@ impl Scene {
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 
-    /// Whether a client that shows this is answered.
+    /// Returns whether the node serves a client with this certificate.
     async fn is_let_in(&self, gateway: &Gateway, identity: Option<&Identity>) -> bool {
-        // With TLS 1.3, a client has finished before the node has seen its certificate.
+        // In TLS 1.3 the client completes its handshake before the server verifies the client
+        // certificate.
         let Ok(mut client) = self.reach(gateway, identity).await else { return false };
         client.try_send(b"PING\r\nQUIT\r\n").await;
-        client.end().await == "+PONG\r\n+OK\r\n"
+        client.read_to_end().await == "+PONG\r\n+OK\r\n"
     }
 
-    /// The certificate that the node shows.
+    /// Returns the certificate that the node presents.
     async fn shown(&self, gateway: &Gateway) -> CertificateDer<'static> {
-        let stream = self.connect(gateway, None).await.expect("it is let in");
+        let stream = self.connect(gateway, None).await.expect("TLS connect");
         let (_, connection) = stream.get_ref();
         connection.peer_certificates().expect("it shows one")[0].clone()
     }
@@ -137,11 +138,11 @@ fn clients_are_served_by_tls_beside_others() {
     let (scene, port) = (Scene::new(), free_port().to_string());
     scene.with_node(&["--port", &port], async |gateway| {
         let mut plain = Client::connect(&gateway).await;
-        let mut client = scene.reach(&gateway, None).await.expect("it is let in");
-        client.line("SET key value", "+OK\r\n").await;
-        plain.line("GET key", "$5\r\nvalue\r\n").await;
-        client.line("QUIT", "+OK\r\n").await;
-        assert_eq!(client.end().await, "", "the end is said, not cut off");
+        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
+        client.assert_reply("SET key value", "+OK\r\n").await;
+        plain.assert_reply("GET key", "$5\r\nvalue\r\n").await;
+        client.assert_reply("QUIT", "+OK\r\n").await;
+        assert_eq!(client.read_to_end().await, "", "the connection closes cleanly");
     });
 }
 
@@ -150,14 +151,14 @@ fn nothing_is_too_large_or_too_small() {
     let scene = Scene::new();
     scene.with_node(&[], async |gateway| {
         assert_eq!(gateway.ports.get().plain, 0, "there is no other port");
-        let mut client = scene.reach(&gateway, None).await.expect("it is let in");
-        // Larger than the buffers of everybody on the way.
+        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
+        // Larger than every TLS and socket buffer.
         let value = "0123456789abcdef".repeat(1 << 20);
         let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n", value.len());
         client.send(set.as_bytes()).await;
         client.expect("+OK\r\n").await;
-        client.line("GET a", &format!("${}\r\n{value}\r\n", value.len())).await;
-        let mut other = scene.reach(&gateway, None).await.expect("it is let in");
+        client.assert_reply("GET a", &format!("${}\r\n{value}\r\n", value.len())).await;
+        let mut other = scene.reach(&gateway, None).await.expect("TLS connect");
         other.send("PING\r\n".repeat(20_000).as_bytes()).await;
         other.expect(&"+PONG\r\n".repeat(20_000)).await;
         for piece in ["P", "I", "NG", "\r\n"] {
@@ -179,8 +180,8 @@ fn clients_show_what_they_have_to() {
     ];
     scene.with_node(&[], async |gateway| {
         for (demand, expected) in table {
-            let mut admin = scene.reach(&gateway, Some(&friend)).await.expect("it is let in");
-            admin.line(&format!("CONFIG SET tls-auth-clients {demand}"), "+OK\r\n").await;
+            let mut admin = scene.reach(&gateway, Some(&friend)).await.expect("TLS connect");
+            admin.assert_reply(&format!("CONFIG SET tls-auth-clients {demand}"), "+OK\r\n").await;
             let mut let_in = Vec::new();
             for identity in [None, Some(&friend), Some(&stranger)] {
                 let_in.push(scene.is_let_in(&gateway, identity).await);
@@ -208,17 +209,17 @@ fn what_cannot_be_used_changes_nothing() {
         (
             "tls-cert-file /tls/node.key",
             "tls-cert-file",
-            "/tls/node.key: there is no certificate in it (PEM)",
+            "/tls/node.key: the file contains no PEM certificate",
         ),
         (
             "tls-key-file /tls/node.crt",
             "tls-key-file",
-            "/tls/node.crt: there is no private key in it (PEM)",
+            "/tls/node.crt: the file contains no PEM private key",
         ),
         (
             "tls-key-file /tls/other.key",
             "tls-key-file",
-            "/tls/other.key: it is not the key of the certificate in /tls/node.crt",
+            "/tls/other.key: the key does not match the certificate in /tls/node.crt",
         ),
         (
             "tls-cert-file /tls/old.crt tls-key-file /tls/old.key",
@@ -228,32 +229,32 @@ fn what_cannot_be_used_changes_nothing() {
         (
             "tls-key-file /tls/locked.key",
             "tls-key-file",
-            "/tls/locked.key: the key has a pass phrase, which is not supported: write it without, by openssl pkey",
+            "/tls/locked.key: passphrase-protected keys are not supported: decrypt the key with openssl pkey",
         ),
         (
             "tls-ca-cert-file \"\"",
             "tls-ca-cert-file",
-            "it or tls-ca-cert-dir is needed to check the certificates of clients; tls-auth-clients no asks for none",
+            "this or tls-ca-cert-dir is required to verify client certificates; set tls-auth-clients no to request none",
         ),
         ("tls-ca-cert-dir /tls/none", "tls-ca-cert-dir", "/tls/none: entity not found"),
     ];
     scene.with_node(&[], async |gateway| {
-        let mut client = scene.reach(&gateway, None).await.expect("it is let in");
+        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
         let before = scene.shown(&gateway).await;
         for (setting, name, why) in table {
-            client.line(&format!("CONFIG SET {setting}"), &refused(name, why)).await;
+            client.assert_reply(&format!("CONFIG SET {setting}"), &refused(name, why)).await;
             assert_eq!(scene.shown(&gateway).await, before, "{setting}");
         }
         client
-            .line(
+            .assert_reply(
                 "CONFIG GET tls-key-file",
                 "*2\r\n$12\r\ntls-key-file\r\n$13\r\n/tls/node.key\r\n",
             )
             .await;
         let both = "CONFIG SET tls-cert-file /tls/other.crt tls-key-file /tls/other.key";
-        client.line(both, "+OK\r\n").await;
+        client.assert_reply(both, "+OK\r\n").await;
         assert_eq!(scene.shown(&gateway).await, der(&other));
-        client.line("PING", "+PONG\r\n").await;
+        client.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -261,20 +262,20 @@ fn what_cannot_be_used_changes_nothing() {
 fn files_that_change_are_read_again() {
     let scene = Scene::new();
     scene.with_node(&[], async |gateway| {
-        let mut client = scene.reach(&gateway, None).await.expect("it is let in");
+        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
         let next = scene.authority.issue("next");
         scene.write("node.crt", &next.certificate);
-        // The other half comes later, and until then nothing has happened.
+        // The key is replaced later than the certificate; the mismatched pair must not be loaded.
         tokio::task::yield_now().await;
         scene.write("node.key", &next.key);
         while scene.shown(&gateway).await != der(&next) {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
-        client.line("PING", "+PONG\r\n").await;
-        // Without a change, CONFIG SET reads them at once.
+        client.assert_reply("PING", "+PONG\r\n").await;
+        // CONFIG SET reloads the files immediately, even if the path is unchanged.
         let last = scene.authority.issue("last");
         scene.install(&last);
-        client.line("CONFIG SET tls-cert-file /tls/node.crt", "+OK\r\n").await;
+        client.assert_reply("CONFIG SET tls-cert-file /tls/node.crt", "+OK\r\n").await;
         assert_eq!(scene.shown(&gateway).await, der(&last));
     });
 }
@@ -285,13 +286,13 @@ fn the_port_can_be_opened_and_closed_while_the_node_runs() {
     scene.with_node(&["--port", &port], async |gateway| {
         let mut plain = Client::connect(&gateway).await;
         let old = gateway.ports.get().tls;
-        plain.line("CONFIG SET tls-port 0", "+OK\r\n").await;
+        plain.assert_reply("CONFIG SET tls-port 0", "+OK\r\n").await;
         assert!(TcpStream::connect(("127.0.0.1", old)).await.is_err());
         let port = free_port();
-        plain.line(&format!("CONFIG SET tls-port {port}"), "+OK\r\n").await;
-        let mut client = scene.reach(&gateway, None).await.expect("it is let in");
-        client.line("CONFIG SET port 0", "+OK\r\n").await;
-        plain.line("PING", "+PONG\r\n").await;
+        plain.assert_reply(&format!("CONFIG SET tls-port {port}"), "+OK\r\n").await;
+        let mut client = scene.reach(&gateway, None).await.expect("TLS connect");
+        client.assert_reply("CONFIG SET port 0", "+OK\r\n").await;
+        plain.assert_reply("PING", "+PONG\r\n").await;
         assert_eq!(gateway.ports.get().main(), port);
     });
 }
@@ -300,11 +301,11 @@ fn the_port_can_be_opened_and_closed_while_the_node_runs() {
 fn unfinished_handshakes_do_not_take_client_slots() {
     let scene = Scene::new();
     scene.with_node(&["--maxclients", "2"], async |gateway| {
-        let mut first = scene.reach(&gateway, None).await.expect("it is let in");
-        first.line("PING", "+PONG\r\n").await;
-        let _silent = Client::reach(gateway.ports.get().tls).await;
-        let mut second = scene.reach(&gateway, None).await.expect("it is let in");
-        second.line("PING", "+PONG\r\n").await;
+        let mut first = scene.reach(&gateway, None).await.expect("TLS connect");
+        first.assert_reply("PING", "+PONG\r\n").await;
+        let _silent = Client::connect_when_ready(gateway.ports.get().tls).await;
+        let mut second = scene.reach(&gateway, None).await.expect("TLS connect");
+        second.assert_reply("PING", "+PONG\r\n").await;
         assert!(scene.reach(&gateway, None).await.is_err());
     });
 }
@@ -314,17 +315,17 @@ fn a_node_that_cannot_prove_itself_does_not_start() {
     let scene = Scene::new();
     scene.write("node.key", &scene.authority.issue("other").key);
     run(async {
-        let world = world_on(&scene.memory);
+        let world = test_env_on(&scene.memory);
         let flags = ["--port", "0", "--tls-port", "1", "--dir", "/node"];
         let refusal = async |flags: &[&str]| {
             let config = Config::from_flags(flags).expect("valid flags");
             Node::start(config, &world).await.err().expect("it refuses").to_string()
         };
         let told = refusal(&flags).await;
-        assert_eq!(told, "tls-cert-file: it is needed to serve clients by TLS");
+        assert_eq!(told, "tls-cert-file: required when tls-port is set");
         let told = refusal(&[&flags, &FILES[..]].concat()).await;
         let expected =
-            "tls-key-file /tls/node.key: it is not the key of the certificate in /tls/node.crt";
+            "tls-key-file /tls/node.key: the key does not match the certificate in /tls/node.crt";
         assert_eq!(told, expected);
     });
 }
@@ -336,14 +337,14 @@ fn a_certificate_can_say_who_a_client_is() {
     scene.with_node(&flags.split(' ').collect::<Vec<_>>(), async |gateway| {
         let check = async |name: Option<&str>, expected: &str| {
             let identity = name.map(|name| scene.authority.issue(name));
-            let mut client = scene.reach(&gateway, identity.as_ref()).await.expect("it is let in");
-            client.line("ACL WHOAMI", expected).await;
+            let mut client = scene.reach(&gateway, identity.as_ref()).await.expect("TLS connect");
+            client.assert_reply("ACL WHOAMI", expected).await;
         };
         let nobody = "-NOAUTH Authentication required.\r\n";
         check(Some("al"), nobody).await;
-        let mut admin = scene.reach(&gateway, None).await.expect("it is let in");
-        admin.line("AUTH pw", "+OK\r\n").await;
-        admin.line("CONFIG SET tls-auth-clients-user cn", "+OK\r\n").await;
+        let mut admin = scene.reach(&gateway, None).await.expect("TLS connect");
+        admin.assert_reply("AUTH pw", "+OK\r\n").await;
+        admin.assert_reply("CONFIG SET tls-auth-clients-user cn", "+OK\r\n").await;
         check(Some("al"), "$2\r\nal\r\n").await;
         for name in [Some("gone"), Some("stranger"), Some("al\0x"), None] {
             check(name, nobody).await;

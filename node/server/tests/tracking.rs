@@ -1,4 +1,4 @@
-//! Client-side caching: who is told of which change, with several clients on one node.
+//! Client-side caching (`CLIENT TRACKING`): invalidation messages on a single node.
 
 mod support;
 
@@ -7,12 +7,12 @@ use support::{Client, with_node};
 
 const OK: &str = "+OK\r\n";
 
-/// A client that speaks RESP3, and its number.
+/// Connects a RESP3 client and returns it with its client ID.
 async fn resp3(gateway: &Gateway) -> (Client, i64) {
     let mut client = Client::connect(gateway).await;
     client.send(b"HELLO 3\r\nECHO ready\r\nCLIENT ID\r\n").await;
-    while client.some_line().await != "ready" {}
-    let id = client.some_line().await[1..].parse().expect("a number");
+    while client.read_line().await != "ready" {}
+    let id = client.read_line().await[1..].parse().expect("a number");
     (client, id)
 }
 
@@ -28,31 +28,31 @@ fn a_reader_is_told_once_of_a_key_that_it_has_read() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        writer.line("MSET a 1 b 2 c 3", OK).await;
-        reader.line("GET c", "$1\r\n3\r\n").await;
-        reader.line("CLIENT TRACKING ON", OK).await;
-        reader.line("MGET a b nothing", "*3\r\n$1\r\n1\r\n$1\r\n2\r\n_\r\n").await;
+        writer.assert_reply("MSET a 1 b 2 c 3", OK).await;
+        reader.assert_reply("GET c", "$1\r\n3\r\n").await;
+        reader.assert_reply("CLIENT TRACKING ON", OK).await;
+        reader.assert_reply("MGET a b nothing", "*3\r\n$1\r\n1\r\n$1\r\n2\r\n_\r\n").await;
         for line in ["SET c 4", "SET a 2", "SET a 3", "SET nothing 1"] {
-            writer.line(line, OK).await;
+            writer.assert_reply(line, OK).await;
         }
         reader.expect(&[stale(&["a"]), stale(&["nothing"])].concat()).await;
-        writer.line("DEL b", ":1\r\n").await;
+        writer.assert_reply("DEL b", ":1\r\n").await;
         reader.expect(&stale(&["b"])).await;
-        // Its own change comes behind the reply.
-        reader.line("GET a", "$1\r\n3\r\n").await;
-        reader.line("SET a 4", &format!("+OK\r\n{}", stale(&["a"]))).await;
-        // A read behind a write of the same pipeline counts too.
+        // The invalidation for the client's own write follows the reply.
+        reader.assert_reply("GET a", "$1\r\n3\r\n").await;
+        reader.assert_reply("SET a 4", &format!("+OK\r\n{}", stale(&["a"]))).await;
+        // A read pipelined after a write is also tracked.
         reader.send(b"SET x 1\r\nGET a\r\n").await;
         reader.expect("+OK\r\n$1\r\n4\r\n").await;
-        writer.line("APPEND a 5", ":2\r\n").await;
+        writer.assert_reply("APPEND a 5", ":2\r\n").await;
         reader.expect(&stale(&["a"])).await;
-        reader.line("GET a", "$2\r\n45\r\n").await;
-        writer.line("FLUSHALL", OK).await;
+        reader.assert_reply("GET a", "$2\r\n45\r\n").await;
+        writer.assert_reply("FLUSHALL", OK).await;
         reader.expect(ALL_STALE).await;
-        reader.line("GET a", "_\r\n").await;
-        reader.line("CLIENT TRACKING OFF", OK).await;
-        writer.line("SET a 5", OK).await;
-        reader.line("PING", "+PONG\r\n").await;
+        reader.assert_reply("GET a", "_\r\n").await;
+        reader.assert_reply("CLIENT TRACKING OFF", OK).await;
+        writer.assert_reply("SET a 5", OK).await;
+        reader.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -61,30 +61,30 @@ fn what_a_script_reads_counts_and_what_it_writes_does_not() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        writer.line("MSET a 1 b 2", OK).await;
-        reader.line("CLIENT TRACKING ON", OK).await;
+        writer.assert_reply("MSET a 1 b 2", OK).await;
+        reader.assert_reply("CLIENT TRACKING ON", OK).await;
         let copies = "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]))";
-        reader.line(&format!("EVAL \"{copies}\" 2 a b"), "_\r\n").await;
+        reader.assert_reply(&format!("EVAL \"{copies}\" 2 a b"), "_\r\n").await;
         for line in ["SET b 3", "SET a 2", "SET a 3"] {
-            writer.line(line, OK).await;
+            writer.assert_reply(line, OK).await;
         }
         reader.expect(&stale(&["a"])).await;
-        // Others' scripts are not this client's.
-        writer.line("EVAL \"return redis.call('GET', KEYS[1])\" 1 b", "$1\r\n3\r\n").await;
-        reader.line("SET c 1", OK).await;
-        writer.line("SET b 4", OK).await;
-        // Only on request, which is good for one command.
-        reader.line("CLIENT TRACKING OFF", OK).await;
-        reader.line("CLIENT TRACKING ON OPTIN", OK).await;
+        // Reads by another client's script are not tracked for this client.
+        writer.assert_reply("EVAL \"return redis.call('GET', KEYS[1])\" 1 b", "$1\r\n3\r\n").await;
+        reader.assert_reply("SET c 1", OK).await;
+        writer.assert_reply("SET b 4", OK).await;
+        // In OPTIN mode, CLIENT CACHING YES applies to one command.
+        reader.assert_reply("CLIENT TRACKING OFF", OK).await;
+        reader.assert_reply("CLIENT TRACKING ON OPTIN", OK).await;
         let gets = |key| format!("EVAL \"return redis.call('GET', KEYS[1])\" 1 {key}");
-        reader.line("CLIENT CACHING YES", OK).await;
-        reader.line(&gets("a"), "$1\r\n3\r\n").await;
-        reader.line(&gets("b"), "$1\r\n4\r\n").await;
+        reader.assert_reply("CLIENT CACHING YES", OK).await;
+        reader.assert_reply(&gets("a"), "$1\r\n3\r\n").await;
+        reader.assert_reply(&gets("b"), "$1\r\n4\r\n").await;
         for line in ["SET b 5", "SET a 4"] {
-            writer.line(line, OK).await;
+            writer.assert_reply(line, OK).await;
         }
         reader.expect(&stale(&["a"])).await;
-        reader.line("PING", "+PONG\r\n").await;
+        reader.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -93,34 +93,34 @@ fn scripts_that_only_read_are_remembered_by_what_they_read() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        writer.line("MSET a 1 b 2 c 3", OK).await;
-        reader.line("CLIENT TRACKING ON", OK).await;
+        writer.assert_reply("MSET a 1 b 2 c 3", OK).await;
+        reader.assert_reply("CLIENT TRACKING ON", OK).await;
         let get = "return redis.call('GET', ARGV[1])";
-        // The declared key is b; what is read is a.
+        // The script declares key b but reads key a.
         let calls = [
             format!("EVAL_RO \"{get}\" 1 b a"),
             format!("EVAL \"#!lua flags=no-writes\\n{get}\" 1 b a"),
         ];
         for call in &calls {
-            reader.line(call, "$1\r\n1\r\n").await;
-            writer.line("SET b 2", OK).await;
-            writer.line("SET a 1", OK).await;
+            reader.assert_reply(call, "$1\r\n1\r\n").await;
+            writer.assert_reply("SET b 2", OK).await;
+            writer.assert_reply("SET a 1", OK).await;
             reader.expect(&stale(&["a"])).await;
         }
         for (between, replies) in
             [("", "*1\r\n$1\r\n1\r\n"), ("SET c 4", "*2\r\n+OK\r\n$1\r\n1\r\n")]
         {
-            reader.line("MULTI", OK).await;
+            reader.assert_reply("MULTI", OK).await;
             if !between.is_empty() {
-                reader.line(between, "+QUEUED\r\n").await;
+                reader.assert_reply(between, "+QUEUED\r\n").await;
             }
-            reader.line(&calls[0], "+QUEUED\r\n").await;
-            reader.line("EXEC", replies).await;
-            writer.line("SET b 2", OK).await;
-            writer.line("SET a 1", OK).await;
+            reader.assert_reply(&calls[0], "+QUEUED\r\n").await;
+            reader.assert_reply("EXEC", replies).await;
+            writer.assert_reply("SET b 2", OK).await;
+            writer.assert_reply("SET a 1", OK).await;
             reader.expect(&stale(&["a"])).await;
         }
-        reader.line("PING", "+PONG\r\n").await;
+        reader.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -129,11 +129,11 @@ fn a_key_whose_time_is_over_is_told_of() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        reader.line("CLIENT TRACKING ON NOLOOP", OK).await;
-        writer.line("SET a 1 PX 300", OK).await;
+        reader.assert_reply("CLIENT TRACKING ON NOLOOP", OK).await;
+        writer.assert_reply("SET a 1 PX 300", OK).await;
         reader.send(b"GET a\r\n").await;
-        reader.some_line().await;
-        reader.some_line().await;
+        reader.read_line().await;
+        reader.read_line().await;
         reader.expect(&stale(&["a"])).await;
     });
 }
@@ -144,15 +144,15 @@ fn a_client_need_not_be_told_of_its_own_changes() {
         let (mut reader, _) = resp3(&gateway).await;
         let (mut other, _) = resp3(&gateway).await;
         for client in [&mut reader, &mut other] {
-            client.line("CLIENT TRACKING ON NOLOOP", OK).await;
-            client.line("GET a", "_\r\n").await;
+            client.assert_reply("CLIENT TRACKING ON NOLOOP", OK).await;
+            client.assert_reply("GET a", "_\r\n").await;
         }
-        reader.line("SET a 1", OK).await;
-        reader.line("PING", "+PONG\r\n").await;
+        reader.assert_reply("SET a 1", OK).await;
+        reader.assert_reply("PING", "+PONG\r\n").await;
         other.expect(&stale(&["a"])).await;
-        // As in Redis, the key is forgotten for everybody.
-        other.line("SET a 2", OK).await;
-        reader.line("PING", "+PONG\r\n").await;
+        // As in Redis, the write removed the key from the tracking table for all clients.
+        other.assert_reply("SET a 2", OK).await;
+        reader.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -161,28 +161,28 @@ fn a_client_may_say_command_by_command_what_it_keeps() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        reader.line("CLIENT TRACKING ON OPTIN", OK).await;
-        reader.line("GET a", "_\r\n").await;
-        reader.line("CLIENT CACHING YES", OK).await;
-        reader.line("GET b", "_\r\n").await;
-        reader.line("GET c", "_\r\n").await;
-        reader.line("CLIENT CACHING YES", OK).await;
-        reader.line("PING", "+PONG\r\n").await;
-        reader.line("GET d", "_\r\n").await;
+        reader.assert_reply("CLIENT TRACKING ON OPTIN", OK).await;
+        reader.assert_reply("GET a", "_\r\n").await;
+        reader.assert_reply("CLIENT CACHING YES", OK).await;
+        reader.assert_reply("GET b", "_\r\n").await;
+        reader.assert_reply("GET c", "_\r\n").await;
+        reader.assert_reply("CLIENT CACHING YES", OK).await;
+        reader.assert_reply("PING", "+PONG\r\n").await;
+        reader.assert_reply("GET d", "_\r\n").await;
         reader.send(b"CLIENT CACHING YES\r\nMULTI\r\nGET e\r\nGET f\r\nEXEC\r\nGET g\r\n").await;
         reader.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n_\r\n_\r\n_\r\n").await;
         let no =
             "-ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.\r\n";
-        reader.line("CLIENT CACHING NO", no).await;
-        writer.line("MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1", OK).await;
+        reader.assert_reply("CLIENT CACHING NO", no).await;
+        writer.assert_reply("MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1", OK).await;
         reader.expect(&[stale(&["b"]), stale(&["e"]), stale(&["f"])].concat()).await;
-        reader.line("CLIENT TRACKING OFF", OK).await;
-        reader.line("CLIENT TRACKING ON OPTOUT", OK).await;
-        reader.line("GET a", "$1\r\n1\r\n").await;
-        reader.line("CLIENT CACHING NO", OK).await;
-        reader.line("GET b", "$1\r\n1\r\n").await;
-        reader.line("GET c", "$1\r\n1\r\n").await;
-        writer.line("MSET a 2 b 2 c 2", OK).await;
+        reader.assert_reply("CLIENT TRACKING OFF", OK).await;
+        reader.assert_reply("CLIENT TRACKING ON OPTOUT", OK).await;
+        reader.assert_reply("GET a", "$1\r\n1\r\n").await;
+        reader.assert_reply("CLIENT CACHING NO", OK).await;
+        reader.assert_reply("GET b", "$1\r\n1\r\n").await;
+        reader.assert_reply("GET c", "$1\r\n1\r\n").await;
+        writer.assert_reply("MSET a 2 b 2 c 2", OK).await;
         reader.expect(&[stale(&["a"]), stale(&["c"])].concat()).await;
     });
 }
@@ -193,20 +193,20 @@ fn prefixes_are_told_of_whoever_has_read_what() {
         let (mut all, _) = resp3(&gateway).await;
         let (mut some, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        all.line("CLIENT TRACKING ON BCAST NOLOOP", OK).await;
-        some.line("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:", OK).await;
-        writer.line("MSET user:1 a item:1 b other c", OK).await;
+        all.assert_reply("CLIENT TRACKING ON BCAST NOLOOP", OK).await;
+        some.assert_reply("CLIENT TRACKING ON BCAST PREFIX user: PREFIX item:", OK).await;
+        writer.assert_reply("MSET user:1 a item:1 b other c", OK).await;
         all.expect(&stale(&["item:1", "other", "user:1"])).await;
         some.expect(&[stale(&["item:1"]), stale(&["user:1"])].concat()).await;
-        all.line("SET user:2 a", OK).await;
+        all.assert_reply("SET user:2 a", OK).await;
         some.expect(&stale(&["user:2"])).await;
-        all.line("PING", "+PONG\r\n").await;
-        writer.line("FLUSHDB", OK).await;
+        all.assert_reply("PING", "+PONG\r\n").await;
+        writer.assert_reply("FLUSHDB", OK).await;
         all.expect(ALL_STALE).await;
         some.expect(ALL_STALE).await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"INFO stats\r\nINFO clients\r\n").await;
-        let info = other.bulk().await + &other.bulk().await;
+        let info = other.read_bulk().await + &other.read_bulk().await;
         for field in ["tracking_clients:2", "tracking_total_prefixes:3", "tracking_total_keys:0"] {
             assert!(info.contains(&format!("{field}\r\n")), "{info}");
         }
@@ -218,36 +218,36 @@ fn another_client_may_be_told_instead() {
     with_node(&[], async |gateway| {
         let mut listener = Client::connect(&gateway).await;
         listener.send(b"CLIENT ID\r\nSUBSCRIBE __redis__:invalidate\r\n").await;
-        let listener_id = listener.some_line().await[1..].to_owned();
+        let listener_id = listener.read_line().await[1..].to_owned();
         listener.expect("*3\r\n$9\r\nsubscribe\r\n$20\r\n__redis__:invalidate\r\n:1\r\n").await;
         let mut reader = Client::connect(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        reader.line(&format!("CLIENT TRACKING ON REDIRECT {listener_id}"), OK).await;
-        reader.line("CLIENT GETREDIR", &format!(":{listener_id}\r\n")).await;
-        reader.line("GET a", "$-1\r\n").await;
-        writer.line("SET a 1", OK).await;
+        reader.assert_reply(&format!("CLIENT TRACKING ON REDIRECT {listener_id}"), OK).await;
+        reader.assert_reply("CLIENT GETREDIR", &format!(":{listener_id}\r\n")).await;
+        reader.assert_reply("GET a", "$-1\r\n").await;
+        writer.assert_reply("SET a 1", OK).await;
         let message = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
         listener.expect(&format!("{message}*1\r\n$1\r\na\r\n")).await;
-        writer.line("FLUSHALL", OK).await;
+        writer.assert_reply("FLUSHALL", OK).await;
         listener.expect(&format!("{message}$-1\r\n")).await;
         reader.send(b"CLIENT INFO\r\n").await;
-        let info = reader.bulk().await;
+        let info = reader.read_bulk().await;
         assert!(info.contains(&format!(" redir={listener_id} ")) && info.contains(" flags=t "));
-        // One that speaks RESP3 hears that nobody is told any more.
+        // A RESP3 client is notified when its redirect target is gone.
         let (mut modern, _) = resp3(&gateway).await;
-        modern.line(&format!("CLIENT TRACKING ON BCAST REDIRECT {listener_id}"), OK).await;
-        listener.line("QUIT", OK).await;
-        listener.end().await;
-        writer.line("SET a 1", OK).await;
+        modern.assert_reply(&format!("CLIENT TRACKING ON BCAST REDIRECT {listener_id}"), OK).await;
+        listener.assert_reply("QUIT", OK).await;
+        listener.read_to_end().await;
+        writer.assert_reply("SET a 1", OK).await;
         let broken = format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{listener_id}\r\n");
         modern.expect(&broken).await;
         let flags = "~3\r\n$2\r\non\r\n$5\r\nbcast\r\n$15\r\nbroken_redirect\r\n";
         let info = format!(
             "%3\r\n$5\r\nflags\r\n{flags}$8\r\nredirect\r\n:{listener_id}\r\n$8\r\nprefixes\r\n*1\r\n$0\r\n\r\n"
         );
-        modern.line("CLIENT TRACKINGINFO", &info).await;
-        modern.line("RESET", "+RESET\r\n").await;
-        modern.line("CLIENT GETREDIR", ":-1\r\n").await;
+        modern.assert_reply("CLIENT TRACKINGINFO", &info).await;
+        modern.assert_reply("RESET", "+RESET\r\n").await;
+        modern.assert_reply("CLIENT GETREDIR", ":-1\r\n").await;
     });
 }
 
@@ -255,12 +255,12 @@ fn another_client_may_be_told_instead() {
 fn a_full_table_makes_room_by_telling_readers() {
     with_node(&["--tracking-table-max-keys", "2"], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
-        reader.line("CLIENT TRACKING ON", OK).await;
+        reader.assert_reply("CLIENT TRACKING ON", OK).await;
         for key in ["a", "b"] {
-            reader.line(&format!("GET {key}"), "_\r\n").await;
+            reader.assert_reply(&format!("GET {key}"), "_\r\n").await;
         }
-        reader.line("GET c", &format!("_\r\n{}", stale(&["a"]))).await;
-        reader.line("GET d", &format!("_\r\n{}", stale(&["b"]))).await;
+        reader.assert_reply("GET c", &format!("_\r\n{}", stale(&["a"]))).await;
+        reader.assert_reply("GET d", &format!("_\r\n{}", stale(&["b"]))).await;
     });
 }
 
@@ -297,19 +297,19 @@ fn options_are_refused_as_redis_refuses_them() {
             ),
         ];
         for (line, expected) in table {
-            client.line(line, &format!("-{expected}\r\n")).await;
+            client.assert_reply(line, &format!("-{expected}\r\n")).await;
         }
-        client.line("CLIENT TRACKING ON BCAST PREFIX a", OK).await;
+        client.assert_reply("CLIENT TRACKING ON BCAST PREFIX a", OK).await;
         let existing =
             format!("-ERR Prefix 'ab' overlaps with an existing prefix 'a'. {overlap}\r\n");
-        client.line("CLIENT TRACKING ON BCAST PREFIX ab", &existing).await;
-        client.line("CLIENT TRACKING ON BCAST PREFIX b", OK).await;
+        client.assert_reply("CLIENT TRACKING ON BCAST PREFIX ab", &existing).await;
+        client.assert_reply("CLIENT TRACKING ON BCAST PREFIX b", OK).await;
         let switched = "-ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode.\r\n";
-        client.line("CLIENT TRACKING ON", switched).await;
-        client.line("CLIENT TRACKING OFF", OK).await;
-        client.line("CLIENT TRACKING ON OPTIN", OK).await;
+        client.assert_reply("CLIENT TRACKING ON", switched).await;
+        client.assert_reply("CLIENT TRACKING OFF", OK).await;
+        client.assert_reply("CLIENT TRACKING ON OPTIN", OK).await;
         let switched = "-ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.\r\n";
-        client.line("CLIENT TRACKING ON OPTOUT", switched).await;
+        client.assert_reply("CLIENT TRACKING ON OPTOUT", switched).await;
     });
 }
 
@@ -318,13 +318,13 @@ fn what_a_transaction_reads_behind_its_own_write_stays_good() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut writer = Client::connect(&gateway).await;
-        reader.line("CLIENT TRACKING ON", OK).await;
+        reader.assert_reply("CLIENT TRACKING ON", OK).await;
         reader.send(b"MULTI\r\nSET y 1\r\nGET y\r\nEXEC\r\n").await;
         reader.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n$1\r\n1\r\n").await;
-        reader.line("PING", "+PONG\r\n").await;
-        writer.line("SET y 2", OK).await;
+        reader.assert_reply("PING", "+PONG\r\n").await;
+        writer.assert_reply("SET y 2", OK).await;
         reader.expect(&stale(&["y"])).await;
-        // What it writes behind its read is stale.
+        // A write after the read does invalidate it.
         reader.send(b"MULTI\r\nGET y\r\nSET y 3\r\nEXEC\r\n").await;
         reader.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n$1\r\n2\r\n+OK\r\n").await;
         reader.expect(&stale(&["y"])).await;
@@ -336,16 +336,16 @@ fn a_read_tells_of_an_expired_key_that_nobody_else_looks_for() {
     with_node(&["--enable-debug-command", "yes"], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut other = Client::connect(&gateway).await;
-        other.line("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;
-        reader.line("CLIENT TRACKING ON", OK).await;
-        other.line("SET key 1 PX 60", OK).await;
-        reader.line("GET key", "$1\r\n1\r\n").await;
+        other.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", OK).await;
+        reader.assert_reply("CLIENT TRACKING ON", OK).await;
+        other.assert_reply("SET key 1 PX 60", OK).await;
+        reader.assert_reply("GET key", "$1\r\n1\r\n").await;
         let now_ms = || gateway.shard.unix_ms(tokio::time::Instant::now());
         let end_ms = now_ms() + 100;
         while now_ms() < end_ms {
             tokio::task::yield_now().await;
         }
-        other.line("GET key", "$-1\r\n").await;
+        other.assert_reply("GET key", "$-1\r\n").await;
         reader.expect(&stale(&["key"])).await;
     });
 }
@@ -355,13 +355,13 @@ fn a_smaller_table_forgets_at_once() {
     with_node(&[], async |gateway| {
         let (mut reader, _) = resp3(&gateway).await;
         let mut operator = Client::connect(&gateway).await;
-        reader.line("CLIENT TRACKING ON", OK).await;
-        reader.line("MGET a b", "*2\r\n_\r\n_\r\n").await;
-        operator.line("CONFIG SET tracking-table-max-keys 1", OK).await;
-        // One of the two.
-        assert_eq!(reader.some_line().await, ">2");
+        reader.assert_reply("CLIENT TRACKING ON", OK).await;
+        reader.assert_reply("MGET a b", "*2\r\n_\r\n_\r\n").await;
+        operator.assert_reply("CONFIG SET tracking-table-max-keys 1", OK).await;
+        // Either key may be evicted.
+        assert_eq!(reader.read_line().await, ">2");
         operator.send(b"INFO stats\r\n").await;
-        let info = operator.bulk().await;
+        let info = operator.read_bulk().await;
         assert!(info.contains("\r\ntracking_total_keys:1\r\n"), "{info}");
     });
 }

@@ -1,28 +1,28 @@
-//! MULTI, EXEC and their siblings, as Redis 7 answers them, and what EXEC promises.
+//! Transactions: `MULTI`, `EXEC` and `DISCARD` replies as in Redis 7, and their atomicity.
 
 mod support;
 
 use std::rc::Rc;
 
 use quoris_world::Exit;
-use support::{Border, Client, run, start, with_node, world};
+use support::{SplitRoutes, Client, run, start, with_node, test_env};
 
 #[test]
 fn queued_commands_run_together() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("SET a 1", "+QUEUED\r\n").await;
-        client.line("GET a", "+QUEUED\r\n").await;
-        client.line("LPUSH a x", "+QUEUED\r\n").await;
-        client.line("INCR a", "+QUEUED\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("SET a 1", "+QUEUED\r\n").await;
+        client.assert_reply("GET a", "+QUEUED\r\n").await;
+        client.assert_reply("LPUSH a x", "+QUEUED\r\n").await;
+        client.assert_reply("INCR a", "+QUEUED\r\n").await;
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
         let before = gateway.shard.counts.entries_proposed.get();
-        client.line("EXEC", &format!("*4\r\n+OK\r\n$1\r\n1\r\n{wrong}:2\r\n")).await;
+        client.assert_reply("EXEC", &format!("*4\r\n+OK\r\n$1\r\n1\r\n{wrong}:2\r\n")).await;
         assert_eq!(gateway.shard.counts.entries_proposed.get() - before, 1);
-        client.line("GET a", "$1\r\n2\r\n").await;
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("EXEC", "*0\r\n").await;
+        client.assert_reply("GET a", "$1\r\n2\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("EXEC", "*0\r\n").await;
     });
 }
 
@@ -30,7 +30,7 @@ fn queued_commands_run_together() {
 fn a_pipeline_of_transactions_is_one_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SET a 0", "+OK\r\n").await;
+        client.assert_reply("SET a 0", "+OK\r\n").await;
         let before = gateway.shard.counts.entries_proposed.get();
         let one = "MULTI\r\nINCR a\r\nGET a\r\nEXEC\r\n";
         client
@@ -50,7 +50,7 @@ fn a_pipeline_of_transactions_is_one_entry() {
 fn a_transaction_that_writes_nothing_takes_no_entry() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("SET a 1", "+OK\r\n").await;
+        client.assert_reply("SET a 1", "+OK\r\n").await;
         let before = gateway.shard.counts.entries_proposed.get();
         client.send(b"MULTI\r\nGET a\r\nECHO x\r\nDBSIZE\r\nEXEC\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n").await;
@@ -74,26 +74,26 @@ fn a_command_that_is_refused_dooms_the_transaction() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         for (line, error) in doomed {
-            client.line("MULTI", "+OK\r\n").await;
-            client.line("SET a 1", "+QUEUED\r\n").await;
-            client.line(line, error).await;
-            client.line("SET a 2", "+QUEUED\r\n").await;
+            client.assert_reply("MULTI", "+OK\r\n").await;
+            client.assert_reply("SET a 1", "+QUEUED\r\n").await;
+            client.assert_reply(line, error).await;
+            client.assert_reply("SET a 2", "+QUEUED\r\n").await;
             let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-            client.line("EXEC", aborted).await;
-            client.line("GET a", "$-1\r\n").await;
+            client.assert_reply("EXEC", aborted).await;
+            client.assert_reply("GET a", "$-1\r\n").await;
         }
         for (line, error) in harmless {
-            client.line("MULTI", "+OK\r\n").await;
-            client.line(line, error).await;
-            client.line("PING", "+QUEUED\r\n").await;
-            client.line("EXEC", "*1\r\n+PONG\r\n").await;
+            client.assert_reply("MULTI", "+OK\r\n").await;
+            client.assert_reply(line, error).await;
+            client.assert_reply("PING", "+QUEUED\r\n").await;
+            client.assert_reply("EXEC", "*1\r\n+PONG\r\n").await;
         }
-        client.line("MULTI", "+OK\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
         let syntax = "-EXECABORT Transaction discarded because of: \
              invalid check condition syntax\r\n";
-        client.line("EXEC now", syntax).await;
-        client.line("EXEC", "-ERR EXEC without MULTI\r\n").await;
-        client.line("DISCARD", "-ERR DISCARD without MULTI\r\n").await;
+        client.assert_reply("EXEC now", syntax).await;
+        client.assert_reply("EXEC", "-ERR EXEC without MULTI\r\n").await;
+        client.assert_reply("DISCARD", "-ERR DISCARD without MULTI\r\n").await;
     });
 }
 
@@ -102,17 +102,17 @@ fn a_transaction_can_be_left() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
         for (leave, said) in [("DISCARD", "+OK\r\n"), ("RESET", "+RESET\r\n")] {
-            client.line("MULTI", "+OK\r\n").await;
-            client.line("SET a 1", "+QUEUED\r\n").await;
-            client.line(leave, said).await;
-            client.line("EXEC", "-ERR EXEC without MULTI\r\n").await;
+            client.assert_reply("MULTI", "+OK\r\n").await;
+            client.assert_reply("SET a 1", "+QUEUED\r\n").await;
+            client.assert_reply(leave, said).await;
+            client.assert_reply("EXEC", "-ERR EXEC without MULTI\r\n").await;
         }
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("SET a 1", "+QUEUED\r\n").await;
-        client.line("QUIT", "+OK\r\n").await;
-        assert_eq!(client.end().await, "");
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("SET a 1", "+QUEUED\r\n").await;
+        client.assert_reply("QUIT", "+OK\r\n").await;
+        assert_eq!(client.read_to_end().await, "");
         let mut other = Client::connect(&gateway).await;
-        other.line("DBSIZE", ":0\r\n").await;
+        other.assert_reply("DBSIZE", ":0\r\n").await;
     });
 }
 
@@ -127,10 +127,10 @@ fn select_inside_a_transaction_holds_for_what_follows() {
         client.expect(&"+QUEUED\r\n".repeat(5)).await;
         let range = "-ERR DB index is out of range\r\n";
         client.expect(&format!("*5\r\n+OK\r\n{range}+OK\r\n+OK\r\n$1\r\n3\r\n")).await;
-        client.line("GET a", "$1\r\n3\r\n").await;
-        client.line("SELECT 0", "+OK\r\n").await;
-        client.line("GET a", "$1\r\n0\r\n").await;
-        // What was not executed has not selected anything either.
+        client.assert_reply("GET a", "$1\r\n3\r\n").await;
+        client.assert_reply("SELECT 0", "+OK\r\n").await;
+        client.assert_reply("GET a", "$1\r\n0\r\n").await;
+        // A discarded SELECT has no effect.
         client.send(b"MULTI\r\nSELECT 3\r\nDISCARD\r\nGET a\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n+OK\r\n$1\r\n0\r\n").await;
     });
@@ -146,13 +146,13 @@ fn commands_of_the_node_run_in_their_place() {
         client.expect("+OK\r\n").await;
         client.expect(&"+QUEUED\r\n".repeat(4)).await;
         client.expect("*4\r\n+OK\r\n").await;
-        client.some_line().await;
-        let info = client.bulk().await;
+        client.read_line().await;
+        let info = client.read_bulk().await;
         assert!(info.contains("db0:keys=1,"), "{info}");
         client.expect("+OK\r\n").await;
         client.send(b"MULTI\r\nSET c 1\r\nHELLO 3\r\nGET none\r\nEXEC\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n%7\r\n").await;
-        while client.some_line().await != "*0" {}
+        while client.read_line().await != "*0" {}
         client.expect("_\r\n").await;
         client.send(b"MULTI\r\nSET c 1\r\nWAIT 5 0\r\nMONITOR\r\nEXEC\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n:0\r\n").await;
@@ -168,7 +168,7 @@ fn client_list_shows_what_is_queued() {
         client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
         let mut other = Client::connect(&gateway).await;
         other.send(b"CLIENT LIST ID 1\r\n").await;
-        let line = other.bulk().await;
+        let line = other.read_bulk().await;
         assert!(line.contains(" multi=2 ") && line.contains(" flags=xd "), "{line}");
     });
 }
@@ -176,7 +176,7 @@ fn client_list_shows_what_is_queued() {
 #[test]
 fn a_replay_of_the_log_knows_transactions() {
     run(async {
-        let world = world();
+        let world = test_env();
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
         client.send(b"SELECT 2\r\nMULTI\r\nSET a 1\r\nINCR a\r\nSELECT 5\r\nSET a 5\r\nEXEC\r\nINCR a\r\n").await;
@@ -185,7 +185,7 @@ fn a_replay_of_the_log_knows_transactions() {
         client.expect("*4\r\n+OK\r\n:2\r\n+OK\r\n+OK\r\n:6\r\n").await;
         running.gateway.stop(Exit::Restart);
         running.task.await.expect("no panic");
-        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node lets go of everything");
+        assert_eq!(Rc::strong_count(&running.gateway), 1, "a stopped node leaked a gateway reference");
 
         let running = start(&world, &[]).await;
         let mut client = Client::connect(&running.gateway).await;
@@ -200,22 +200,22 @@ fn a_replay_of_the_log_knows_transactions() {
 fn a_transaction_stays_in_one_slot() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("PING", "+PONG\r\n").await;
+        client.assert_reply("PING", "+PONG\r\n").await;
         // foo is in slot 12182, bar in 5061, hello in 866.
-        gateway.set_routes(Rc::new(Border(8192)));
-        client.line("WATCH foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("SET bar 1", "+QUEUED\r\n").await;
-        client.line("GET foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
+        gateway.set_routes(Rc::new(SplitRoutes(8192)));
+        client.assert_reply("WATCH foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("SET bar 1", "+QUEUED\r\n").await;
+        client.assert_reply("GET foo", "-MOVED 12182 10.0.0.9:7009\r\n").await;
         let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-        client.line("EXEC", aborted).await;
-        client.line("MULTI", "+OK\r\n").await;
-        client.line("SET bar 1", "+QUEUED\r\n").await;
-        client.line("SET hello 1", "+QUEUED\r\n").await;
+        client.assert_reply("EXEC", aborted).await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
+        client.assert_reply("SET bar 1", "+QUEUED\r\n").await;
+        client.assert_reply("SET hello 1", "+QUEUED\r\n").await;
         let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        client.line("EXEC", crossing).await;
-        client.line("EXEC", "-ERR EXEC without MULTI\r\n").await;
-        client.line("DBSIZE", ":0\r\n").await;
+        client.assert_reply("EXEC", crossing).await;
+        client.assert_reply("EXEC", "-ERR EXEC without MULTI\r\n").await;
+        client.assert_reply("DBSIZE", ":0\r\n").await;
     });
 }
 
@@ -223,13 +223,13 @@ fn a_transaction_stays_in_one_slot() {
 fn a_transaction_is_bounded_by_the_query_buffer_limit() {
     with_node(&["--client-query-buffer-limit", "1mb"], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("MULTI", "+OK\r\n").await;
+        client.assert_reply("MULTI", "+OK\r\n").await;
         let value = "x".repeat(100_000);
         client.send(format!("SET a {value}\r\n").repeat(20).as_bytes()).await;
-        let said = client.end().await;
+        let said = client.read_to_end().await;
         assert!(said.len() < 12 * "+QUEUED\r\n".len(), "{said}");
         let mut other = Client::connect(&gateway).await;
-        other.line("DBSIZE", ":0\r\n").await;
+        other.assert_reply("DBSIZE", ":0\r\n").await;
     });
 }
 
@@ -237,8 +237,8 @@ fn a_transaction_is_bounded_by_the_query_buffer_limit() {
 fn exec_asks_conditions_of_keys() {
     with_node(&[], async |gateway| {
         let mut client = Client::connect(&gateway).await;
-        client.line("MSET a 1 n 0", "+OK\r\n").await;
-        client.line("LPUSH l x", ":1\r\n").await;
+        client.assert_reply("MSET a 1 n 0", "+OK\r\n").await;
+        client.assert_reply("LPUSH l x", ":1\r\n").await;
         let ran = "*1\r\n:1\r\n";
         let wrong = "-EXECABORT Transaction discarded because of: ";
         let syntax = format!("{wrong}invalid check condition syntax\r\n");
@@ -259,14 +259,14 @@ fn exec_asks_conditions_of_keys() {
             ("EXEC", ran),
         ];
         for (exec, reply) in table {
-            client.line("SET n 0", "+OK\r\n").await;
-            client.line("MULTI", "+OK\r\n").await;
-            client.line("INCR n", "+QUEUED\r\n").await;
-            client.line(exec, reply).await;
+            client.assert_reply("SET n 0", "+OK\r\n").await;
+            client.assert_reply("MULTI", "+OK\r\n").await;
+            client.assert_reply("INCR n", "+QUEUED\r\n").await;
+            client.assert_reply(exec, reply).await;
             let n = if reply == ran { "1" } else { "0" };
-            client.line("GET n", &format!("$1\r\n{n}\r\n")).await;
+            client.assert_reply("GET n", &format!("$1\r\n{n}\r\n")).await;
         }
-        client.line("EXEC XX a", "-ERR EXEC without MULTI\r\n").await;
+        client.assert_reply("EXEC XX a", "-ERR EXEC without MULTI\r\n").await;
     });
 }
 
@@ -278,7 +278,7 @@ fn conditions_are_about_what_writes_under_way_leave() {
         client.send(format!("SET a 1\r\n{one} IFEQ a 1\r\n{one} IFEQ a 1\r\n").as_bytes()).await;
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n").await;
         client.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
-        client.line("SET a 1 PX 50", "+OK\r\n").await;
+        client.assert_reply("SET a 1 PX 50", "+OK\r\n").await;
         tokio::time::sleep(std::time::Duration::from_millis(60)).await;
         client.send(format!("{one} XX a\r\n{one} NX a\r\n").as_bytes()).await;
         client.expect("+OK\r\n+QUEUED\r\n*-1\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n").await;

@@ -1,4 +1,4 @@
-//! Users with limits, wherever something runs for them: what they are told, and what an operator sees.
+//! ACL enforcement for commands, transactions, scripts and blocked clients, and ACL persistence.
 
 mod support;
 
@@ -6,16 +6,16 @@ use std::rc::Rc;
 
 use quoris_gateway::Gateway;
 use quoris_world::Exit;
-use support::{Client, run, start, until_blocked, with_node, world};
+use support::{Client, run, start, until_blocked, with_node, test_env};
 
 const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel\r\n";
 
-/// An operator, and a client that is a user with these rules.
+/// Creates user `al` with `rules`. Returns an admin connection and one authenticated as `al`.
 async fn pair(gateway: &Rc<Gateway>, rules: &str) -> (Client, Client) {
     let (mut admin, mut al) = (Client::connect(gateway).await, Client::connect(gateway).await);
-    admin.line(&format!("ACL SETUSER al on >pw {rules}"), "+OK\r\n").await;
-    al.line("AUTH al pw", "+OK\r\n").await;
+    admin.assert_reply(&format!("ACL SETUSER al on >pw {rules}"), "+OK\r\n").await;
+    al.assert_reply("AUTH al pw", "+OK\r\n").await;
     (admin, al)
 }
 
@@ -24,28 +24,28 @@ fn who_says_the_right_password_is_somebody() {
     with_node(&[], async |gateway| {
         let (mut admin, mut al) = pair(&gateway, "+acl|whoami +hello +reset").await;
         let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
-        al.line("ACL WHOAMI", "$2\r\nal\r\n").await;
-        al.line("AUTH al other", wrong).await;
-        al.line("AUTH nobody pw", wrong).await;
-        al.line("HELLO 2 AUTH al other", wrong).await;
-        al.line("ACL WHOAMI", "$2\r\nal\r\n").await;
-        al.line("RESET", "+RESET\r\n").await;
-        al.line("ACL WHOAMI", "$7\r\ndefault\r\n").await;
+        al.assert_reply("ACL WHOAMI", "$2\r\nal\r\n").await;
+        al.assert_reply("AUTH al other", wrong).await;
+        al.assert_reply("AUTH nobody pw", wrong).await;
+        al.assert_reply("HELLO 2 AUTH al other", wrong).await;
+        al.assert_reply("ACL WHOAMI", "$2\r\nal\r\n").await;
+        al.assert_reply("RESET", "+RESET\r\n").await;
+        al.assert_reply("ACL WHOAMI", "$7\r\ndefault\r\n").await;
         al.send(b"HELLO 2 AUTH al pw SETNAME x\r\nACL WHOAMI\r\n").await;
-        while al.some_line().await != "al" {}
+        while al.read_line().await != "al" {}
 
-        // Switched off, nobody can become it any more, and who is goes on.
-        admin.line("ACL SETUSER al off", "+OK\r\n").await;
-        admin.line("AUTH al pw", wrong).await;
-        al.line("ACL WHOAMI", "$2\r\nal\r\n").await;
+        // A disabled user cannot authenticate, but its existing connections continue.
+        admin.assert_reply("ACL SETUSER al off", "+OK\r\n").await;
+        admin.assert_reply("AUTH al pw", wrong).await;
+        al.assert_reply("ACL WHOAMI", "$2\r\nal\r\n").await;
 
-        admin.line("CONFIG SET requirepass master", "+OK\r\n").await;
-        admin.line("PING", "+PONG\r\n").await;
+        admin.assert_reply("CONFIG SET requirepass master", "+OK\r\n").await;
+        admin.assert_reply("PING", "+PONG\r\n").await;
         let mut late = Client::connect(&gateway).await;
-        late.line("PING", "-NOAUTH Authentication required.\r\n").await;
-        late.line("AUTH master", "+OK\r\n").await;
-        admin.line("CONFIG SET requirepass \"\"", "+OK\r\n").await;
-        Client::connect(&gateway).await.line("PING", "+PONG\r\n").await;
+        late.assert_reply("PING", "-NOAUTH Authentication required.\r\n").await;
+        late.assert_reply("AUTH master", "+OK\r\n").await;
+        admin.assert_reply("CONFIG SET requirepass \"\"", "+OK\r\n").await;
+        Client::connect(&gateway).await.assert_reply("PING", "+PONG\r\n").await;
     });
 }
 
@@ -54,20 +54,20 @@ fn commands_keys_and_channels_are_checked() {
     with_node(&[], async |gateway| {
         let rules = "~a* %R~r &ch +get +set +mget +publish +subscribe +sort +exec +multi";
         let (_, mut al) = pair(&gateway, rules).await;
-        al.line("SET a 1", "+OK\r\n").await;
-        al.line("GET r", "$-1\r\n").await;
-        al.line("SET r 1", NO_KEY).await;
-        al.line("MGET a b", NO_KEY).await;
-        al.line("DEL a", "-NOPERM User al has no permissions to run the 'del' command\r\n").await;
+        al.assert_reply("SET a 1", "+OK\r\n").await;
+        al.assert_reply("GET r", "$-1\r\n").await;
+        al.assert_reply("SET r 1", NO_KEY).await;
+        al.assert_reply("MGET a b", NO_KEY).await;
+        al.assert_reply("DEL a", "-NOPERM User al has no permissions to run the 'del' command\r\n").await;
         let config = "-NOPERM User al has no permissions to run the 'config|get' command\r\n";
-        al.line("CONFIG GET maxmemory", config).await;
-        al.line("PUBLISH ch m", ":0\r\n").await;
-        al.line("PUBLISH other m", NO_CHANNEL).await;
-        al.line("SUBSCRIBE ch other", NO_CHANNEL).await;
+        al.assert_reply("CONFIG GET maxmemory", config).await;
+        al.assert_reply("PUBLISH ch m", ":0\r\n").await;
+        al.assert_reply("PUBLISH other m", NO_CHANNEL).await;
+        al.assert_reply("SUBSCRIBE ch other", NO_CHANNEL).await;
         let by = "-ERR BY option of SORT denied due to insufficient ACL permissions.\r\n";
-        al.line("SORT ab BY w*", by).await;
-        al.line("SORT ab BY nothing", "*0\r\n").await;
-        // In a pipeline behind a write, refusals come in their turn.
+        al.assert_reply("SORT ab BY w*", by).await;
+        al.assert_reply("SORT ab BY nothing", "*0\r\n").await;
+        // An error after a pipelined write keeps its position.
         al.send(b"SET a 2\r\nGET b\r\nGET a\r\n").await;
         al.expect(&format!("+OK\r\n{NO_KEY}$1\r\n2\r\n")).await;
     });
@@ -77,19 +77,19 @@ fn commands_keys_and_channels_are_checked() {
 fn a_transaction_is_checked_twice() {
     with_node(&[], async |gateway| {
         let (mut admin, mut al) = pair(&gateway, "~a +get +set +exec +multi +eval").await;
-        al.line("MULTI", "+OK\r\n").await;
-        al.line("GET b", NO_KEY).await;
-        al.line("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n").await;
+        al.assert_reply("MULTI", "+OK\r\n").await;
+        al.assert_reply("GET b", NO_KEY).await;
+        al.assert_reply("EXEC", "-EXECABORT Transaction discarded because of previous errors.\r\n").await;
         let since = "-NOPERM ACLs rules changed between the moment the transaction was accumulated \
                      and the EXEC call. This command is no longer allowed for the following reason: \
                      no permission to execute the command or subcommand\r\n";
         for write in ["GET a", "SET a 1"] {
-            admin.line("ACL SETUSER al +get +set", "+OK\r\n").await;
+            admin.assert_reply("ACL SETUSER al +get +set", "+OK\r\n").await;
             al.send(format!("MULTI\r\nGET a\r\n{write}\r\n").as_bytes()).await;
             al.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
-            admin.line("ACL SETUSER al -get", "+OK\r\n").await;
+            admin.assert_reply("ACL SETUSER al -get", "+OK\r\n").await;
             let second = if write == "GET a" { since } else { "+OK\r\n" };
-            al.line("EXEC", &format!("*2\r\n{since}{second}")).await;
+            al.assert_reply("EXEC", &format!("*2\r\n{since}{second}")).await;
         }
     });
 }
@@ -101,8 +101,8 @@ fn a_script_may_what_its_caller_may() {
         let (mut admin, mut al) = pair(&gateway, rules).await;
         let denied = "-ERR ACL failure in script: No permissions to access a key";
         for eval in ["EVAL", "EVAL_RO"] {
-            al.line(&format!("{eval} \"return redis.call('get', 'a')\" 0"), "$-1\r\n").await;
-            al.line(
+            al.assert_reply(&format!("{eval} \"return redis.call('get', 'a')\" 0"), "$-1\r\n").await;
+            al.assert_reply(
                 &format!("{eval} \"return redis.pcall('get', 'b')\" 0"),
                 &format!("{denied}\r\n"),
             )
@@ -111,24 +111,24 @@ fn a_script_may_what_its_caller_may() {
         let del = "EVAL \"return redis.pcall('del', 'a')\" 0";
         let no_del =
             "-ERR ACL failure in script: User al has no permissions to run the 'del' command\r\n";
-        al.line(del, no_del).await;
-        // What only the node knows is checked as well.
+        al.assert_reply(del, no_del).await;
+        // Server commands, which run outside the engine, are checked too.
         let slowlog = "EVAL \"return redis.pcall('slowlog', 'len')\" 0";
         let no_slowlog = no_del.replace("'del'", "'slowlog|len'");
-        al.line(slowlog, &no_slowlog).await;
+        al.assert_reply(slowlog, &no_slowlog).await;
         al.send(format!("MULTI\r\n{del}\r\nEXEC\r\n").as_bytes()).await;
         al.expect(&format!("+OK\r\n+QUEUED\r\n*1\r\n{no_del}")).await;
 
-        // Scripts of both in one entry keep apart.
+        // Scripts of different users in one log entry keep their own permissions.
         admin.send(format!("{del}\r\n").as_bytes()).await;
         al.send(format!("{del}\r\n").as_bytes()).await;
         admin.expect(":0\r\n").await;
         al.expect(no_del).await;
-        admin.line(del, ":0\r\n").await;
+        admin.assert_reply(del, ":0\r\n").await;
         admin.send(b"ACL LOG 1\r\n").await;
         let mut log = String::new();
         while !log.contains("client-info") {
-            log += &admin.some_line().await;
+            log += &admin.read_line().await;
         }
         assert!(log.contains("lua") && log.contains("del"), "{log}");
     });
@@ -140,12 +140,12 @@ fn who_waits_is_held_to_new_rules() {
         let (mut admin, mut al) = pair(&gateway, "~a ~b +blpop").await;
         al.send(b"BLPOP a b 0\r\n").await;
         until_blocked(&gateway, 1).await;
-        admin.line("ACL SETUSER al on", "+OK\r\n").await;
+        admin.assert_reply("ACL SETUSER al on", "+OK\r\n").await;
         until_blocked(&gateway, 1).await;
-        admin.line("ACL SETUSER al resetkeys ~a", "+OK\r\n").await;
+        admin.assert_reply("ACL SETUSER al resetkeys ~a", "+OK\r\n").await;
         al.expect(NO_KEY).await;
-        admin.line("RPUSH b 1", ":1\r\n").await;
-        admin.line("LLEN b", ":1\r\n").await;
+        admin.assert_reply("RPUSH b 1", ":1\r\n").await;
+        admin.assert_reply("LLEN b", ":1\r\n").await;
     });
 }
 
@@ -154,35 +154,35 @@ fn who_is_removed_is_disconnected() {
     with_node(&[], async |gateway| {
         let (mut admin, al) = pair(&gateway, "+@all").await;
         let mut other = Client::connect(&gateway).await;
-        other.line("AUTH al pw", "+OK\r\n").await;
-        admin.line("CLIENT KILL USER nobody", "-ERR No such user 'nobody'\r\n").await;
-        // Whoever removes itself hears that it has.
+        other.assert_reply("AUTH al pw", "+OK\r\n").await;
+        admin.assert_reply("CLIENT KILL USER nobody", "-ERR No such user 'nobody'\r\n").await;
+        // A client that deletes its own user still receives the reply.
         other.send(b"ACL DELUSER al al nobody\r\n").await;
-        assert_eq!(other.end().await, ":1\r\n");
-        assert_eq!(al.end().await, "");
-        admin.line("ACL USERS", "*1\r\n$7\r\ndefault\r\n").await;
-        admin.line("ACL DELUSER al", ":0\r\n").await;
+        assert_eq!(other.read_to_end().await, ":1\r\n");
+        assert_eq!(al.read_to_end().await, "");
+        admin.assert_reply("ACL USERS", "*1\r\n$7\r\ndefault\r\n").await;
+        admin.assert_reply("ACL DELUSER al", ":0\r\n").await;
     });
 }
 
 #[test]
 fn users_outlive_the_node_and_come_before_its_file() {
     run(async {
-        let world = world();
+        let world = test_env();
         let flags = ["--user", "file", "on", "nopass", "+ping", "--user", "gone", "on", "nopass"];
         let first = start(&world, &flags).await;
         let mut admin = Client::connect(&first.gateway).await;
-        admin.line("ACL SETUSER al on nopass +ping", "+OK\r\n").await;
-        admin.line("ACL SETUSER file +acl|whoami", "+OK\r\n").await;
-        admin.line("ACL DELUSER gone", ":1\r\n").await;
+        admin.assert_reply("ACL SETUSER al on nopass +ping", "+OK\r\n").await;
+        admin.assert_reply("ACL SETUSER file +acl|whoami", "+OK\r\n").await;
+        admin.assert_reply("ACL DELUSER gone", ":1\r\n").await;
         first.gateway.stop(Exit::Shutdown);
         first.task.await.expect("the node stops without a panic");
 
         let second = start(&world, &flags).await;
         let mut client = Client::connect(&second.gateway).await;
-        client.line("ACL USERS", "*3\r\n$2\r\nal\r\n$7\r\ndefault\r\n$4\r\nfile\r\n").await;
-        client.line("AUTH file x", "+OK\r\n").await;
-        client.line("ACL WHOAMI", "$4\r\nfile\r\n").await;
+        client.assert_reply("ACL USERS", "*3\r\n$2\r\nal\r\n$7\r\ndefault\r\n$4\r\nfile\r\n").await;
+        client.assert_reply("AUTH file x", "+OK\r\n").await;
+        client.assert_reply("ACL WHOAMI", "$4\r\nfile\r\n").await;
         second.gateway.stop(Exit::Shutdown);
         second.task.await.expect("the node stops without a panic");
     });
@@ -193,21 +193,21 @@ fn a_file_of_users_is_read_and_written() {
     let dir = std::env::temp_dir().join(format!("quoris-users-{}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("a temporary folder can be made");
     let path = dir.join("users.acl");
-    std::fs::write(&path, "user al on nopass +ping ~a (+get ~b)\n\n").expect("it can be written");
+    std::fs::write(&path, "user al on nopass +ping ~a (+get ~b)\n\n").expect("write file");
     with_node(&["--aclfile", path.to_str().expect("text")], async |gateway| {
         let mut admin = Client::connect(&gateway).await;
-        admin.line("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
-        admin.line("ACL SETUSER bo on nopass", "+OK\r\n").await;
-        admin.line("ACL SAVE", "+OK\r\n").await;
-        let written = std::fs::read_to_string(&path).expect("it is there");
+        admin.assert_reply("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
+        admin.assert_reply("ACL SETUSER bo on nopass", "+OK\r\n").await;
+        admin.assert_reply("ACL SAVE", "+OK\r\n").await;
+        let written = std::fs::read_to_string(&path).expect("it exists");
         let al = "user al on nopass sanitize-payload ~a resetchannels -@all +ping \
                   (~b resetchannels -@all +get)\n";
         assert!(written.starts_with(al), "{written}");
         assert_eq!(written.lines().count(), 3);
 
-        std::fs::write(&path, "user bo on +nosuch\nuser\n").expect("it can be written");
+        std::fs::write(&path, "user bo on +nosuch\nuser\n").expect("write file");
         admin.send(b"ACL LOAD\r\n").await;
-        let refused = admin.some_line().await;
+        let refused = admin.read_line().await;
         let name = path.display();
         let expected = format!(
             "-ERR {name}:1: Unknown command or category name in ACL. {name}:2 should start with user \
@@ -215,9 +215,9 @@ fn a_file_of_users_is_read_and_written() {
              previously active ACL rules was performed"
         );
         assert_eq!(refused, expected);
-        std::fs::write(&path, al).expect("it can be written");
-        admin.line("ACL LOAD", "+OK\r\n").await;
-        admin.line("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
+        std::fs::write(&path, al).expect("write file");
+        admin.assert_reply("ACL LOAD", "+OK\r\n").await;
+        admin.assert_reply("ACL USERS", "*2\r\n$2\r\nal\r\n$7\r\ndefault\r\n").await;
     });
     std::fs::remove_dir_all(&dir).expect("it is ours");
 }
@@ -226,11 +226,11 @@ fn a_file_of_users_is_read_and_written() {
 fn a_role_gives_its_rights_to_all_who_have_it() {
     with_node(&["--role", "reader", "+get", "~a*"], async |gateway| {
         let (mut admin, mut al) = pair(&gateway, "role=reader +eval").await;
-        al.line("GET a", "$-1\r\n").await;
-        al.line("GET b", NO_KEY).await;
-        admin.line("ACL SETROLE reader resetkeys ~b* (+incr ~n)", "+OK\r\n").await;
-        al.line("GET a", NO_KEY).await;
-        al.line("EVAL \"return redis.call('incr','n')\" 0", ":1\r\n").await;
+        al.assert_reply("GET a", "$-1\r\n").await;
+        al.assert_reply("GET b", NO_KEY).await;
+        admin.assert_reply("ACL SETROLE reader resetkeys ~b* (+incr ~n)", "+OK\r\n").await;
+        al.assert_reply("GET a", NO_KEY).await;
+        al.assert_reply("EVAL \"return redis.call('incr','n')\" 0", ":1\r\n").await;
         for (request, reason) in [
             ("SETROLE reader ~a on", "Error in ACL SETROLE modifier 'on': Syntax error"),
             ("SETROLE a,b", "Role names can't contain commas"),
@@ -247,13 +247,13 @@ fn a_role_gives_its_rights_to_all_who_have_it() {
                 "Role 'reader' is assigned to one or more users. Remove it from them first.",
             ),
         ] {
-            admin.line(&format!("ACL {request}"), &format!("-ERR {reason}\r\n")).await;
+            admin.assert_reply(&format!("ACL {request}"), &format!("-ERR {reason}\r\n")).await;
         }
-        al.line("GET a", NO_KEY).await;
-        al.line("GET b", "$-1\r\n").await;
-        admin.line("ACL SETUSER al resetroles", "+OK\r\n").await;
-        al.line("GET b", "-NOPERM User al has no permissions to run the 'get' command\r\n").await;
-        admin.line("ACL DELROLE reader other", ":1\r\n").await;
-        admin.line("ACL ROLES", "*0\r\n").await;
+        al.assert_reply("GET a", NO_KEY).await;
+        al.assert_reply("GET b", "$-1\r\n").await;
+        admin.assert_reply("ACL SETUSER al resetroles", "+OK\r\n").await;
+        al.assert_reply("GET b", "-NOPERM User al has no permissions to run the 'get' command\r\n").await;
+        admin.assert_reply("ACL DELROLE reader other", ":1\r\n").await;
+        admin.assert_reply("ACL ROLES", "*0\r\n").await;
     });
 }

@@ -1,4 +1,4 @@
-//! WATCH: what makes EXEC fail, and what does not.
+//! `WATCH`: which changes abort `EXEC`.
 
 mod support;
 
@@ -7,19 +7,20 @@ use std::rc::Rc;
 use quoris_gateway::Gateway;
 use support::{Client, with_node};
 
-/// What happens between WATCH and EXEC, and whether EXEC fails.
+/// Runs `before`, watches keys `a` and `b`, runs `meanwhile` on another connection, and asserts
+/// whether `EXEC` aborts.
 async fn case(gateway: &Rc<Gateway>, before: &str, meanwhile: &str, fails: bool) {
     let (mut client, mut other) = (Client::connect(gateway).await, Client::connect(gateway).await);
     other.send(format!("FLUSHALL\r\n{before}\r\nECHO ready\r\n").as_bytes()).await;
-    while other.some_line().await != "ready" {}
-    client.line("WATCH a b", "+OK\r\n").await;
+    while other.read_line().await != "ready" {}
+    client.assert_reply("WATCH a b", "+OK\r\n").await;
     other.send(format!("{meanwhile}\r\nECHO done\r\n").as_bytes()).await;
-    while other.some_line().await != "done" {}
-    client.line("MULTI", "+OK\r\n").await;
-    client.line("SET ran 1", "+QUEUED\r\n").await;
-    client.line("EXEC", if fails { "*-1\r\n" } else { "*1\r\n+OK\r\n" }).await;
-    client.line("EXISTS ran", if fails { ":0\r\n" } else { ":1\r\n" }).await;
-    // Whatever it was, it is forgotten.
+    while other.read_line().await != "done" {}
+    client.assert_reply("MULTI", "+OK\r\n").await;
+    client.assert_reply("SET ran 1", "+QUEUED\r\n").await;
+    client.assert_reply("EXEC", if fails { "*-1\r\n" } else { "*1\r\n+OK\r\n" }).await;
+    client.assert_reply("EXISTS ran", if fails { ":0\r\n" } else { ":1\r\n" }).await;
+    // EXEC clears the watched keys in either case.
     client.send(b"MULTI\r\nPING\r\nEXEC\r\n").await;
     client.expect("+OK\r\n+QUEUED\r\n*1\r\n+PONG\r\n").await;
 }
@@ -73,11 +74,11 @@ fn own_writes_count_and_unwatch_forgets() {
     });
 }
 
-/// Waits until a key's time is over by the node's clock.
+/// Waits until key `a` has expired according to the node's clock.
 async fn until_expired(client: &mut Client) {
     loop {
         client.send(b"EXISTS a\r\n").await;
-        if client.some_line().await == ":0" {
+        if client.read_line().await == ":0" {
             return;
         }
     }
@@ -89,13 +90,13 @@ fn a_key_whose_time_is_over_has_changed_unless_it_was_over_before() {
         with_node(&["--hz", "500", "--enable-debug-command", "yes"], async |gateway| {
             let (mut one, mut other) =
                 (Client::connect(&gateway).await, Client::connect(&gateway).await);
-            one.line("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
-            one.line("SET a 1 PX 1000", "+OK\r\n").await;
-            one.line("WATCH a", "+OK\r\n").await;
+            one.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
+            one.assert_reply("SET a 1 PX 1000", "+OK\r\n").await;
+            one.assert_reply("WATCH a", "+OK\r\n").await;
             until_expired(&mut other).await;
-            other.line("WATCH a", "+OK\r\n").await;
+            other.assert_reply("WATCH a", "+OK\r\n").await;
             if removes {
-                one.line("DEBUG SET-ACTIVE-EXPIRE 1", "+OK\r\n").await;
+                one.assert_reply("DEBUG SET-ACTIVE-EXPIRE 1", "+OK\r\n").await;
                 while !gateway.shard.engine.borrow().keyspace().database(0).is_empty() {
                     tokio::task::yield_now().await;
                 }
@@ -113,11 +114,11 @@ fn a_key_that_was_over_may_not_come_back() {
     with_node(&["--enable-debug-command", "yes"], async |gateway| {
         let (mut one, mut other) =
             (Client::connect(&gateway).await, Client::connect(&gateway).await);
-        one.line("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
-        one.line("SET a 1 PX 10", "+OK\r\n").await;
+        one.assert_reply("DEBUG SET-ACTIVE-EXPIRE 0", "+OK\r\n").await;
+        one.assert_reply("SET a 1 PX 10", "+OK\r\n").await;
         until_expired(&mut other).await;
-        one.line("WATCH a", "+OK\r\n").await;
-        other.line("SET a 2", "+OK\r\n").await;
+        one.assert_reply("WATCH a", "+OK\r\n").await;
+        other.assert_reply("SET a 2", "+OK\r\n").await;
         one.send(b"MULTI\r\nPING\r\nEXEC\r\n").await;
         one.expect("+OK\r\n+QUEUED\r\n*-1\r\n").await;
     });
@@ -137,16 +138,16 @@ fn counters_kept_by_optimistic_locking_lose_no_increment() {
                 while done < EACH {
                     client.send(b"WATCH n\r\nGET n\r\n").await;
                     client.expect("+OK\r\n").await;
-                    let header = client.some_line().await;
+                    let header = client.read_line().await;
                     let value = if header == "$-1" {
                         0
                     } else {
-                        client.some_line().await.parse().expect("a number")
+                        client.read_line().await.parse().expect("a number")
                     };
                     let next: u64 = value + 1;
                     client.send(format!("MULTI\r\nSET n {next}\r\nEXEC\r\n").as_bytes()).await;
                     client.expect("+OK\r\n+QUEUED\r\n").await;
-                    match client.some_line().await.as_str() {
+                    match client.read_line().await.as_str() {
                         "*-1" => {}
                         "*1" => {
                             client.expect("+OK\r\n").await;
@@ -161,9 +162,9 @@ fn counters_kept_by_optimistic_locking_lose_no_increment() {
             task.await.expect("no panic");
         }
         let mut client = Client::connect(&gateway).await;
-        client.line("GET n", "$3\r\n160\r\n").await;
+        client.assert_reply("GET n", "$3\r\n160\r\n").await;
         client.send(b"INFO clients\r\n").await;
-        client.bulk().await;
-        assert!(!gateway.shard.interests.get().touched, "nobody watches any more");
+        client.read_bulk().await;
+        assert!(!gateway.shard.interests.get().touched, "no client is watching a key");
     });
 }

@@ -1,23 +1,23 @@
-//! The budget of the node thread.
+//! Limits how long background work holds the node thread.
 //!
-//! One thread serves all clients of a node, so nothing that the node does on its own account may
-//! keep it for more than a millisecond at a time, whatever the data looks like. Such work is cut
-//! into steps, between which clients have their turn, and every step goes through here:
+//! One thread serves all clients of a node, so background work must not hold it for more than a
+//! millisecond at a time, whatever the data looks like. Such work is split into steps, with clients
+//! served in between, and every step runs through [`Shard::step`]:
 //!
 //! ```ignore
-//! const SEARCH: Chore = Chore::new("expire-cycle", 2000);
+//! const SEARCH: BackgroundTask = BackgroundTask::new("expire-cycle", 2000);
 //!
-//! let expired = shard.step(&SEARCH, |work| engine.find_expired(now_ms, most, &mut place, work));
+//! let expired = shard.step(&SEARCH, |work| engine.find_expired(now_ms, limit, &mut cursor, work));
 //! ```
 //!
-//! The closure is given the [`Work`] that it may do, and counts there what it does: keys, elements,
-//! bytes. It begins nothing new once its share is used up. How long a step takes depends on the
-//! machine, so that is for the operator: `LATENCY` has it under the name of the chore if it took as
-//! long as `latency-monitor-threshold`, and `INFO stats` the longest. How much it does depends on
-//! nothing but the data, so that is for the tests: with debug assertions, a step that does more than
-//! twice its share ends the process. The rest of the second share is for finishing what was begun.
+//! The closure receives a [`Work`] quota and charges its keys, elements and bytes to it. It starts
+//! nothing new once the quota is used up. The duration of a step depends on the machine and is
+//! reported to the operator: `LATENCY` records it under the task's name if it reaches
+//! `latency-monitor-threshold`, and `INFO stats` shows the maximum. The amount of work depends only
+//! on the data and is checked by tests: with debug assertions, a step that does more than twice its
+//! quota panics. The factor of two leaves room to finish an item that was started.
 //!
-//! Commands of clients take as long as the client asks for, and do not come here.
+//! Client commands are not subject to this limit.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,38 +28,36 @@ use tokio::time::Instant;
 
 use crate::Shard;
 
-/// Something that a node does on its own account, in steps.
+/// A kind of background work that runs in bounded steps.
 #[derive(Clone, Copy, Debug)]
 pub struct Chore {
-    /// The event in `LATENCY`; Redis's name where it has one for the thing.
+    /// The `LATENCY` event name. Redis's name is used where one exists.
     name: &'static str,
-    /// What a step may do, in the units of [`Work`]: about 10,000 take a millisecond.
+    /// Units of [`Work`] per step. About 10,000 take a millisecond.
     share: usize,
 }
 
 impl Chore {
-    /// A chore whose steps have this name and share.
     pub const fn new(name: &'static str, share: usize) -> Self {
         Chore { name, share }
     }
 }
 
-/// What the steps of one chore have taken.
+/// Statistics of the steps of one background task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Spent {
-    /// How many there were.
     pub steps: u64,
-    /// Their time.
+    /// Total duration.
     pub time: Duration,
-    /// The longest.
+    /// Duration of the longest step.
     pub time_max: Duration,
-    /// Their work.
+    /// Total units of work.
     pub units: u64,
-    /// The most work of one.
+    /// Units of work of the largest step.
     pub units_max: u64,
 }
 
-/// What has been taken from the node thread, by the name of the chore.
+/// Node thread usage of each background task, by name.
 #[derive(Debug, Default)]
 pub struct Budget {
     spent: RefCell<BTreeMap<&'static str, Spent>>,
@@ -76,13 +74,13 @@ impl Budget {
         spent.units_max = spent.units_max.max(units as u64);
         debug_assert!(
             units <= chore.share * 2,
-            "a step of {} did {units} units of work; its share is {}",
+            "a step of {} did {units} units of work; its quota is {}",
             chore.name,
             chore.share
         );
     }
 
-    /// Visits every chore that has had a step, by name.
+    /// Visits every task that has run a step, in order of name.
     pub fn each(&self, mut visit: impl FnMut(&str, &Spent)) {
         self.spent.borrow().iter().for_each(|(name, spent)| visit(name, spent));
     }
@@ -94,7 +92,7 @@ impl Budget {
 }
 
 impl Shard {
-    /// Does one step of a chore.
+    /// Runs one step of `task` and records its duration and work.
     pub fn step<R>(&self, chore: &Chore, run: impl FnOnce(&mut Work) -> R) -> R {
         let begun = Instant::now();
         let mut work = Work::of(chore.share);
@@ -132,7 +130,7 @@ mod tests {
 
     #[test]
     #[cfg(debug_assertions)]
-    #[should_panic(expected = "a step of sweeping did 21 units of work; its share is 10")]
+    #[should_panic(expected = "a step of sweeping did 21 units of work; its quota is 10")]
     fn a_step_that_does_far_more_than_its_share_fails() {
         Budget::default().note(&SWEEPING, Duration::ZERO, 21);
     }

@@ -1,7 +1,8 @@
-//! Copies of the state for replicas of another kind: see `quoris_engine`'s `propagation`.
+//! Writes the RDB file for the full resync of a Redis replica; see `quoris_engine`'s `propagation`
+//! module.
 //!
-//! A copy is made like a snapshot, step by step, and goes to the disk first. The walk is over as soon as
-//! it is there, however slowly anybody reads it; until then no snapshot can begin.
+//! The file is written to disk incrementally, like a snapshot. The traversal of the keyspace
+//! therefore ends regardless of how slowly the replica reads. No snapshot can start until then.
 
 use std::io;
 use std::time::Duration;
@@ -15,41 +16,40 @@ use crate::budget::Chore;
 
 const COPY: Chore = Chore::new("copy", 10_000);
 
-/// Handed to the disk at once.
+/// Size of one write to the disk.
 const PIECE_BYTES: usize = 1 << 18;
 
-/// Between two pieces, so that clients come first.
+/// Pause between chunks, in which clients are served.
 const BREATH: Duration = Duration::from_millis(1);
 
-/// A copy of the state at one moment.
+/// A point-in-time copy of the state for a full resync.
 #[derive(Debug)]
 pub struct Copied {
     /// An RDB file.
     pub file: SnapshotFile,
-    /// Commands that belong behind it.
+    /// Commands to send after the file.
     pub behind: Vec<u8>,
 }
 
-/// How far a step has brought a copy.
+/// Result of one step of writing the file.
 enum Step {
     More,
     Complete,
-    /// The state may not be looked at now.
+    /// The engine is borrowed. Retry later.
     Busy,
-    /// There is another state.
+    /// The whole state was replaced.
     Replaced,
 }
 
 impl Shard {
-    /// Whether a copy is being made.
     pub(crate) fn is_copying(&self) -> bool {
         self.is_copying.get()
     }
 
-    /// Fixes the moment that a copy shows; false if that is not possible now.
-    /// [`Shard::write_copy`] has to follow.
+    /// Fixes the point in time of a full resync. Returns false if one cannot start now. Otherwise
+    /// [`Shard::write_full_resync`] must be called next.
     pub fn begin_copy(&self) -> bool {
-        // A script that has paused goes on looking at the state as it is.
+        // A paused script borrows the engine.
         let Ok(mut engine) = self.engine.try_borrow_mut() else { return false };
         if engine.is_digesting() {
             self.verifying.hurry();
@@ -63,10 +63,11 @@ impl Shard {
         true
     }
 
-    /// Writes the copy that has begun. To be waited for until its end, even if nobody wants it any more.
+    /// Writes the file that [`Shard::begin_full_resync`] started. The future must run to
+    /// completion, even if the result is no longer needed.
     ///
     /// # Errors
-    /// What the disk said, or that the state has been replaced.
+    /// Returns an error if a write fails or the state is replaced meanwhile.
     pub async fn write_copy(&self) -> io::Result<Copied> {
         let mut writer = self.group().begin_copy().await;
         let (mut piece, mut behind) = (Vec::with_capacity(PIECE_BYTES * 5 / 4), Vec::new());
@@ -74,7 +75,7 @@ impl Shard {
             let step = self.step_copy(&mut piece, &mut behind);
             let is_over = matches!(step, Step::Complete | Step::Replaced);
             if is_over || piece.len() >= PIECE_BYTES {
-                // If the disk fails, the walk still has to end.
+                // The traversal must run to its end even after a write error.
                 if let Ok(open) = &mut writer
                     && let Err(error) = open.write(&mut piece).await
                 {

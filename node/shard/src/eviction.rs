@@ -1,14 +1,13 @@
-//! Keeping the data within `maxmemory`.
+//! Enforces `maxmemory` by evicting keys.
 //!
-//! The leader chooses what goes, and proposes that as an entry in front of the batch that needs the room,
-//! so that all replicas remove the same. Followers never remove anything by themselves: what they have is
-//! what their leader has, and the log.
+//! The leader selects the keys and proposes their eviction as an entry before the batch that needs
+//! the memory, so all replicas evict the same keys. Followers never evict on their own.
 //!
-//! What counts is the allocator's word, without the log that is in memory, what clients have sent and not
-//! read, and what is kept for a snapshot: these come and go, and no key can make room for them. To ask takes some
-//! microseconds, so between two answers the node reckons: what was proposed is added, and what is on its
-//! way out taken off. When nothing may go, writes that need memory are refused, and the shard is told, so
-//! that scripts do the same on every replica.
+//! Memory usage is the allocator's count, excluding the log cache, client buffers and copy-on-write
+//! data for snapshots, which are transient and cannot be reduced by eviction. A measurement takes a
+//! few microseconds, so between measurements the node estimates usage by adding proposed writes and
+//! subtracting pending evictions. When no key can be evicted, writes that need memory are rejected.
+//! That state is replicated as a setting, so that scripts behave the same on every replica.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -26,38 +25,37 @@ use crate::frontend::MemoryLimit;
 use crate::tags::EVICTION;
 use crate::{Shard, expiry};
 
-/// Between two looks while nobody writes.
+/// Interval of the background check.
 const LOOK: Duration = Duration::from_millis(100);
-/// The memory available to the process is measured again after this many looks.
+/// The memory available to the process is measured again after this many checks.
 const LOOKS_PER_MEASUREMENT: u64 = 10;
-/// Between two steps while there is much to do, so that clients have their turn.
+/// Pause between consecutive steps, in which clients are served.
 const PAUSE: Duration = Duration::from_millis(2);
-/// The allocator's word is good for so long while there is room …
+/// How long a measurement is reused while usage is well below the limit.
 const TRUST: Duration = Duration::from_millis(50);
-/// … and while there is hardly any.
+/// How long a measurement is reused when usage is near the limit.
 const TRUST_WHEN_FULL: Duration = Duration::from_millis(1);
 
-/// Room is made for this share of the limit beyond what is needed, so that not every batch has to.
+/// An extra `maxmemory / SLACK_DIVISOR` bytes are evicted, so that not every batch has to evict.
 const SPARE: u64 = 1024;
 
-/// After an entry has allocated more bytes than this, the allocator is asked instead of adding them.
+/// An entry that allocates more bytes than this forces a new measurement.
 const MEASURED_GROWTH: u64 = 64 << 10;
 
-/// Keys that a step looks at on the node's own account.
+/// Keys examined by one background step.
 const STEP: usize = 10_000;
-/// Keys that it looks at for each command that needs room, which the command pays for.
+/// Additional keys examined for each command of the batch that triggers the eviction.
 const STEP_FOR_EACH: usize = 40;
 
-/// How full the node is.
+/// Memory usage estimate and pending evictions.
 #[derive(Default)]
 pub struct Eviction {
-    /// When the allocator was asked.
     asked: Cell<Option<Instant>>,
-    /// Bytes in use, as reckoned since.
+    /// Estimated bytes in use.
     used: Cell<u64>,
-    /// Bytes of each entry that is on its way to remove keys.
+    /// Bytes to be freed by each eviction entry in flight.
     leaving: RefCell<VecDeque<u64>>,
-    /// Bytes that have left the data, and may still be with whoever drops them.
+    /// Bytes of evicted values that the reclaim thread may not have freed yet.
     dropping: Cell<u64>,
     /// `None` until it has been determined for the current limit, leader and data.
     is_full: Cell<Option<bool>>,
@@ -82,7 +80,8 @@ impl Eviction {
 }
 
 impl Shard {
-    /// Makes room for a batch of `commands` that is about to be proposed, and has so many bytes.
+    /// Evicts keys if necessary before a batch of `commands` commands and `bytes` bytes is
+    /// proposed.
     #[inline]
     pub fn make_room(&self, bytes: usize, commands: usize) {
         self.note_allocation(bytes);
@@ -94,7 +93,7 @@ impl Shard {
         }
     }
 
-    /// Whether writes that need memory are to be refused.
+    /// Whether writes that need memory must be rejected.
     #[inline]
     pub fn is_out_of_memory(&self) -> bool {
         self.eviction.is_full.get() != Some(false) && self.is_still_full()
@@ -136,7 +135,7 @@ impl Shard {
         }
     }
 
-    /// Removes what is too much, as far as one step gets; returns whether there is more to do.
+    /// Runs one eviction step. Returns whether more must be evicted.
     fn keep_within(&self, limit: MemoryLimit, share: usize) -> bool {
         let excess = self.used_bytes(limit.bytes).saturating_sub(limit.bytes);
         let Some(policy) = limit.policy.filter(|_| excess > 0) else {
@@ -144,7 +143,7 @@ impl Shard {
             return false;
         };
         if self.engine_version() < version::EVICTION {
-            // Not everybody may know how to make room, so nothing is let in.
+            // Some replicas may not support eviction, so writes are rejected instead.
             self.set_full(self.leads());
             return false;
         }
@@ -189,7 +188,7 @@ impl Shard {
         expiry::may_change(self) && self.engine_version() >= version::EVICTION
     }
 
-    /// Tells the shard whether there is room, if it believes something else or `always` is set.
+    /// Proposes the out-of-memory setting if it differs from the replicated one or `always` is set.
     fn tell_whether_full(&self, always: bool) {
         let Some(is_full) = self.eviction.is_full.get() else { return };
         let Ok(engine) = self.engine.try_borrow() else { return };
@@ -204,7 +203,8 @@ impl Shard {
     }
 }
 
-/// Keeps to the limit when nobody writes: it may have been lowered. Runs until it is dropped.
+/// Enforces the limit in the absence of writes, for example after it was lowered. Runs until
+/// dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     for look in 0_u64.. {
         sleep(LOOK).await;

@@ -1,7 +1,5 @@
-//! Active expiry: the leader looks for keys whose time has come, and hashes with fields whose time
-//! has, and proposes their removal.
-//!
-//! A replica never removes a key by itself; what an entry does not say has not happened.
+//! Active expiry. The leader scans for expired keys and hash fields and proposes their removal. A
+//! replica removes keys only by applying entries.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -18,15 +16,15 @@ use crate::budget::Chore;
 use crate::migration::Fate;
 use crate::tags::EXPIRY;
 
-/// Keys and fields of hashes removed by one entry, about.
+/// Approximate maximum of keys and hash fields removed by one entry.
 const REMOVALS_MAX: usize = 1000;
-/// Between two steps or entries while there is much to do, so that clients have their turn.
+/// Pause between consecutive steps, in which clients are served.
 const PAUSE: Duration = Duration::from_millis(2);
 
 const SEARCH: Chore = Chore::new("expire-cycle", 2000);
 const REMOVAL: Chore = Chore::new("expire-del", REMOVALS_MAX);
 
-/// Whether and how far keys are being removed.
+/// State of active expiry.
 pub struct Expiry {
     /// `DEBUG SET-ACTIVE-EXPIRE`.
     pub is_on: Cell<bool>,
@@ -49,7 +47,7 @@ impl Expiry {
     }
 }
 
-/// Removes expired keys while this node leads, until it is dropped.
+/// Removes expired keys while this node is the leader. Runs until dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut place = ExpiryPlace::default();
     loop {
@@ -100,7 +98,7 @@ pub(crate) async fn remove_all(shard: &Shard, now_ms: u64) -> bool {
     }
 }
 
-/// Applies an entry that may be one that removes expired keys, as a step of that if it is.
+/// Applies an entry with `run`. An expiry entry is accounted as a background step.
 pub(crate) fn apply(shard: &Shard, tag: Option<u64>, run: impl FnOnce() -> Effects) -> Effects {
     if tag != Some(EXPIRY) {
         return run();
@@ -112,13 +110,13 @@ pub(crate) fn apply(shard: &Shard, tag: Option<u64>, run: impl FnOnce() -> Effec
     })
 }
 
-/// A script that has paused reads one state, and the search for expired keys tidies up. While clients
-/// may not write, nothing changes at all.
+/// Whether the scan may run. It modifies the keyspace, so it must wait while a script is paused or
+/// client writes are paused.
 fn may_look(shard: &Shard) -> bool {
     shard.expiry.is_on.get() && may_change(shard)
 }
 
-/// Whether this node may have keys removed that no client has named.
+/// Whether this node may remove keys in the background.
 pub(crate) fn may_change(shard: &Shard) -> bool {
     shard.leads() && shard.frontend().lets_change()
 }

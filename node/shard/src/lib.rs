@@ -1,30 +1,34 @@
-//! One replica of one shard: the engine with the shard's data, the Raft group that keeps its log, and
-//! everything that a replica does whether it has clients or not.
+//! One replica of one shard: the engine that holds the data, the Raft group that replicates the
+//! log, and the replica's background tasks.
 //!
-//! # What it consists of
+//! # Structure
 //!
-//! [`Shard`] holds the [engine](Shard::engine) and the [group](Shard::group). The log comes back from the
-//! group to [`ShardMachine`], which has it applied. Beside that, a replica has duties of its own, each a
-//! module with a task that runs as long as the node: removing keys whose time has come ([`expiry`]),
-//! taking snapshots ([`saves`]), comparing its state with the others' ([`verify`]), and seeing to it that the
-//! shard has the settings of its leader's file ([`settings`]) and the functions that the cluster has agreed
-//! upon ([`functions`]), and moving slots to other shards ([`migration`]). [`Shard::tasks`] starts them.
+//! [`Shard`] holds the [engine](Shard::engine) and the [group](Shard::group). The group passes
+//! committed entries to [`ShardMachine`], which applies them to the engine. [`Shard::spawn_tasks`]
+//! starts the background tasks, each in its own module:
 //!
-//! # How anything changes
+//! - `expiry` and `eviction` remove keys;
+//! - `saves` takes requested snapshots;
+//! - `verify` compares the state with the other replicas;
+//! - `settings` and [`functions`] replicate the leader's configuration and the cluster's function
+//!   libraries;
+//! - `migration` migrates slots to other shards;
+//! - `time` monitors clock skew.
 //!
-//! By an entry of the log, and in no other way. Who leads calls [`Shard::propose`] with commands as
-//! RESP and a [tag](tags) by which the entry is known when it comes back; it is stamped with the shard's
-//! time and a seed, the only time and randomness that its commands will see. To read, borrow the
-//! engine. Whatever may take long goes step by step through [`Shard::step`], because one thread serves
-//! all clients.
+//! # Changing the state
+//!
+//! The state changes only by applying log entries. The leader calls [`Shard::propose`] with
+//! RESP-encoded commands and a [tag](tags) that identifies the entry when it is applied. The entry
+//! is stamped with the shard time and a seed, which are the only time and randomness that its
+//! commands see. Reads borrow the engine directly. Long-running work is split into steps with
+//! [`Shard::step`], because one thread serves all clients.
 //!
 //! # Clients
 //!
-//! This crate knows no sockets, sessions or connections. Requests of clients are gathered by those who
-//! have their sessions, and come as an entry like any other. The other way round, a replica sees them
-//! through [`Frontend`]: it hands over each committed entry that was proposed for clients, and what
-//! entries have done to keys that somebody may wait for. That is one call for an entry, never one for a
-//! command, so the wall costs nothing where it would be felt.
+//! This crate knows nothing about sockets, sessions or connections. The gateway batches client
+//! requests and proposes them like any other entry. The replica calls back through [`Frontend`],
+//! with each committed client batch and with the effects of other entries. There is one call per
+//! entry, never one per command, so the indirection has no measurable cost.
 
 mod admission;
 mod budget;
@@ -76,45 +80,42 @@ pub use self::time::ResetTimeError;
 use self::time::ShardTime;
 pub use self::verify::Verifying;
 
-/// The time of day is asked for again after this long; between, it is counted.
+/// The wall clock is read again after this many milliseconds, and extrapolated from the monotonic
+/// clock in between.
 const CLOCK_TRUST_MS: u128 = 100;
 
-/// One replica of one shard. Lives on the node's thread, so everything is a `Cell`.
+/// One replica of one shard. Confined to the node thread.
 pub struct Shard {
-    /// The data.
     pub engine: RefCell<Engine>,
-    /// Which effects of entries somebody waits for.
+    /// The kinds of effects that the frontend needs from applied entries.
     pub interests: Cell<Interests>,
-    /// What has been done.
     pub counts: Counts,
-    /// What its chores have taken from the node thread.
+    /// Time that background tasks have spent on the node thread.
     pub budget: Budget,
-    /// Where big values are dropped.
+    /// Frees large values in the background.
     pub reclaim: Reclaim,
-    /// The search for keys whose time has come.
     pub expiry: Expiry,
-    /// Room for new data.
     pub eviction: Eviction,
-    /// Snapshots.
+    /// State of `SAVE`, `BGSAVE` and `BGREWRITEAOF`.
     pub saves: Saves,
-    /// How far the data has been read after the start.
+    /// Progress of loading the data at startup.
     pub loading: Loading,
-    /// The comparison of replicas.
+    /// State of replica verification.
     pub verifying: Verifying,
-    /// What this node's file says about the shard, and the shard does not know yet.
+    /// Shard settings from this node's configuration that have not been replicated yet.
     pub pending_settings: PendingSettings,
-    /// When it started, in milliseconds since the Unix epoch.
+    /// Start time in milliseconds since the Unix epoch.
     pub started_ms: u64,
     group: RefCell<Option<GroupHandle>>,
     cluster: Rc<Cluster>,
-    /// The newest revision that an entry of the log has asked for, as far as was seen.
+    /// The highest engine version seen in an applied entry.
     asked_version: Cell<u32>,
     frontend: RefCell<Option<Weak<dyn Frontend>>>,
     adopted: Adopted,
     migrating: Migrating,
     is_copying: Cell<bool>,
     time: ShardTime,
-    /// Why the last entry that an [`Intake`] proposed has failed.
+    /// The error of the last failed entry that a [`ReplicationImporter`] proposed.
     replay_error: Cell<Option<String>>,
     rng: RefCell<Rng>,
     clock: Rc<dyn Clock>,
@@ -123,9 +124,9 @@ pub struct Shard {
     anchor: Cell<(Instant, u64)>,
 }
 
-/// What [`Shard::new`] is made of.
+/// Arguments of [`Shard::new`].
 pub struct Parts {
-    /// An engine with nothing in it.
+    /// An empty engine.
     pub engine: Engine,
     /// The cluster that the shard belongs to.
     pub cluster: Rc<Cluster>,
@@ -133,28 +134,22 @@ pub struct Parts {
     pub reclaim: Reclaim,
     /// See [`Shard::pending_settings`].
     pub pending_settings: PendingSettings,
-    /// The time of day.
     pub clock: Rc<dyn Clock>,
-    /// Randomness.
     pub entropy: Rc<dyn Entropy>,
-    /// What an operator looks back on.
     pub journal: Rc<dyn Journal>,
     /// Stops the node.
     pub stop: Stop,
 }
 
-/// What a replica counts.
+/// Statistics of a replica.
 #[derive(Debug, Default)]
 pub struct Counts {
-    /// Entries proposed.
     pub entries_proposed: Cell<u64>,
-    /// Changes to the data since the start.
+    /// Changes to the data since startup.
     pub changes: Cell<u64>,
-    /// Keys removed because their time had come.
     pub expired_keys: Cell<u64>,
-    /// Fields of hashes removed because their time had come.
+    /// Expired hash fields.
     pub expired_fields: Cell<u64>,
-    /// Keys removed to make room for others.
     pub evicted_keys: Cell<u64>,
 }
 
@@ -169,7 +164,7 @@ impl Counts {
 }
 
 impl Shard {
-    /// A replica without a group, which has to be [joined](Shard::join).
+    /// Creates a replica without a group. [`Shard::set_group`] attaches one.
     pub fn new(parts: Parts) -> Rc<Self> {
         let Parts { engine, cluster, reclaim, pending_settings, clock, entropy, journal, stop } =
             parts;
@@ -204,23 +199,23 @@ impl Shard {
         })
     }
 
-    /// Tells it who talks to clients; to be called before anything else.
+    /// Must be called before any other method.
     pub fn serve(&self, frontend: Weak<dyn Frontend>) {
         *self.frontend.borrow_mut() = Some(frontend);
     }
 
-    /// Its group has started.
+    /// Attaches the Raft group once it has started.
     pub fn join(&self, group: GroupHandle) {
         *self.group.borrow_mut() = Some(group);
         loading::snapshot_is_read(self);
     }
 
-    /// Takes the group out, to be shut down.
+    /// Detaches the group, so that the caller can shut it down.
     pub fn leave(&self) -> Option<GroupHandle> {
         self.group.take()
     }
 
-    /// Starts everything that it does on its own account. Its group has started.
+    /// Spawns the background tasks. The group must have started.
     pub fn tasks(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn_local(expiry::run(Rc::clone(self)));
         tasks.spawn_local(time::run(Rc::clone(self)));
@@ -234,41 +229,37 @@ impl Shard {
         tasks.spawn_local(verify::run(Rc::clone(self)));
     }
 
-    /// Whoever talks to clients.
-    ///
     /// # Panics
-    /// After the node has gone away, which stops its group before.
+    /// Panics if the frontend has been dropped. The node stops its group before that.
     fn frontend(&self) -> Rc<dyn Frontend> {
         let frontend = self.frontend.borrow();
         let frontend = frontend.as_ref().and_then(Weak::upgrade);
-        frontend.expect("the node stops its group before it goes away")
+        frontend.expect("the node stops its group before it is dropped")
     }
 
     fn has_frontend(&self) -> bool {
         self.frontend.borrow().as_ref().is_some_and(|frontend| frontend.strong_count() > 0)
     }
 
-    /// The cluster that it belongs to.
     pub fn cluster(&self) -> &Rc<Cluster> {
         &self.cluster
     }
 
-    /// Its group.
+    /// Returns the shard's Raft group.
     ///
     /// # Panics
-    /// Before the group has started. Until then clients can only run what [`Loading`] lets through,
-    /// and that asks [`Shard::leads`] and [`Shard::status`].
+    /// Panics before the group has started. Until then clients can only run the commands that are
+    /// allowed while [`Loading`], which use [`Shard::is_leader`] and [`Shard::status`].
     pub fn group(&self) -> GroupHandle {
-        self.group.borrow().clone().expect("the group starts before whoever needs it")
+        self.group.borrow().clone().expect("the group has started")
     }
 
-    /// The same, once it has started, without another handle.
+    /// Borrows the group, or returns `None` before it has started.
     #[inline]
     pub fn joined(&self) -> Option<Ref<'_, GroupHandle>> {
         Ref::filter_map(self.group.borrow(), Option::as_ref).ok()
     }
 
-    /// Whether this node leads its shard.
     pub fn leads(&self) -> bool {
         self.joined().is_some_and(|group| group.is_leader())
     }
@@ -283,8 +274,8 @@ impl Shard {
         self.joined().is_some_and(|group| group.has_other_voters())
     }
 
-    /// Whether its leader may serve clients: the shard has the settings that it was to have, the state
-    /// is not known to be wrong, and this node has joined its cluster and was not removed.
+    /// Whether this node may serve clients as the leader: its settings have been replicated, its
+    /// state has not diverged, and it has joined its cluster and has not been removed.
     #[inline]
     pub fn is_fit(&self) -> bool {
         self.pending_settings.are_settled()
@@ -297,7 +288,7 @@ impl Shard {
         self.joined().map_or(0, |group| group.log_memory_bytes())
     }
 
-    /// What there is to tell of the group.
+    /// Returns the group's status, or the default before it has started.
     pub fn status(&self) -> GroupStatus {
         self.joined().map(|group| group.status()).unwrap_or_default()
     }
@@ -309,7 +300,7 @@ impl Shard {
         (0..keyspace.database_count()).map(|number| keyspace.database(number).len()).sum()
     }
 
-    /// The time of day at `now`, in milliseconds since the Unix epoch.
+    /// The wall clock at `now`, in milliseconds since the Unix epoch.
     #[inline]
     pub fn unix_ms(&self, now: Instant) -> u64 {
         let (at, unix_ms) = self.anchor.get();
@@ -322,9 +313,9 @@ impl Shard {
         unix_ms
     }
 
-    /// The revision that entries are stamped with: whatever changes what a command does on its
-    /// replicas has to ask for it. All members of the shard know it, since they say so, or since it
-    /// is in the log already, which is how a leader knows that was started while others are away.
+    /// The engine version that new entries are stamped with, which gates changes of behavior. It is
+    /// the higher of the version that all members report and the highest version in the log. The
+    /// latter lets a leader that restarted while other members are down keep the version.
     pub fn engine_version(&self) -> u32 {
         if let Ok(engine) = self.engine.try_borrow() {
             let asked = engine.last_stamp().engine_version;
@@ -333,12 +324,12 @@ impl Shard {
         self.cluster.engine_version().max(self.asked_version.get())
     }
 
-    /// Proposes an entry: commands as RESP, to be known by a [tag](tags).
+    /// Proposes RESP-encoded commands as an entry with the given [tag](tags).
     pub fn propose(&self, tag: u64, payload: Bytes) {
         self.propose_at(tag, payload, self.now_ms());
     }
 
-    /// The same with a time that [`Shard::now_ms`] has returned a moment ago.
+    /// Like [`Shard::propose`], with a timestamp that [`Shard::now_ms`] has just returned.
     pub fn propose_at(&self, tag: u64, payload: Bytes, now_ms: u64) {
         self.time.stamped(now_ms);
         let seed = self.rng.borrow_mut().next_u64();
@@ -350,7 +341,7 @@ impl Shard {
         }
     }
 
-    /// What was proposed under `tag` has not been applied, or nobody knows what has become of it.
+    /// Reports that the proposal with `tag` was rejected or that its outcome is unknown.
     pub fn proposal_failed(&self, tag: u64) {
         self.expiry.settled(Some(tag));
         migration::lost(self, tag);

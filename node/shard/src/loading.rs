@@ -1,9 +1,9 @@
-//! The time between a node's start and the moment that it has its data again.
+//! Tracks the loading of data at startup.
 //!
-//! First it reads its newest snapshot, on another thread, and then it applies the log behind that.
-//! With much data either takes long enough for people to ask, so clients are let in before: what
-//! needs the data is refused with `LOADING`, and `INFO` and the log tell how far it has come. With
-//! little data that would only be one more error to handle, and clients wait instead.
+//! A node first loads its newest snapshot on another thread, then applies the log after it. With a
+//! large data set this takes long, so clients may connect meanwhile: commands that need the data
+//! get a `LOADING` error, and `INFO` and the server log report progress. With a small data set,
+//! clients wait instead of having to handle the error.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -17,16 +17,15 @@ use tokio::time::{Instant, sleep};
 use crate::Shard;
 use crate::dump::RedisFiles;
 
-/// Clients wait while so many bytes are read: that takes about as long as to connect again.
+/// Up to this size, clients wait: loading takes about as long as reconnecting.
 const SHORT_BYTES: u64 = 16 << 20;
 
-/// How often it is looked how far the log has been applied.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// How often the log tells of it.
+/// Interval between progress messages in the server log.
 const TELL: Duration = Duration::from_secs(3);
 
-/// How far a node is with reading its data.
+/// State of the loading phase.
 pub struct Loading {
     /// How much of the snapshot has been read.
     pub recovery: Recovery,
@@ -40,28 +39,27 @@ pub struct Loading {
 enum Stage {
     /// The group has not started yet.
     Reading,
-    /// What the log held at the start, up to this index, is being applied.
+    /// The log is being applied up to this index, its end at startup.
     Applying(Option<u64>),
     Over,
 }
 
-/// What is told of it. Units are bytes.
+/// Loading progress as reported to the operator.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Load {
-    /// What there is to read.
+    /// Bytes to load.
     pub total: u64,
-    /// What has been read.
+    /// Bytes loaded so far.
     pub loaded: u64,
     took: Duration,
 }
 
 impl Load {
-    /// How much of it is done, in percent.
     pub fn percent(&self) -> f64 {
         if self.total == 0 { 100.0 } else { self.loaded as f64 * 100.0 / self.total as f64 }
     }
 
-    /// How long the rest takes if it goes on like this.
+    /// Estimated remaining time at the average rate so far.
     pub fn left(&self) -> Duration {
         let rest = (self.total - self.loaded) as f64 / self.loaded.max(1) as f64;
         Duration::try_from_secs_f64(rest * self.took.as_secs_f64()).unwrap_or(Duration::MAX)
@@ -83,7 +81,8 @@ impl Loading {
         }
     }
 
-    /// So many bytes are on the disk, not all of which may be needed. True if clients are to be told.
+    /// Starts loading up to `bytes` from disk. Returns true if that is large enough for `LOADING`
+    /// errors.
     pub fn begin(&self, bytes: u64) -> bool {
         self.recovery.expect(bytes);
         let is_long = bytes > SHORT_BYTES;
@@ -92,23 +91,23 @@ impl Loading {
         is_long
     }
 
-    /// What comes now is read at its own speed.
+    /// Restarts the timer, so that the rate of the next phase is measured separately.
     pub(crate) fn turn_to_next(&self) {
         self.since.set(Instant::now());
     }
 
-    /// Whether clients are told that what they need is not there yet.
+    /// Whether commands that need the data get a `LOADING` error.
     #[inline]
     pub fn refuses(&self) -> bool {
         self.refuses.get()
     }
 
-    /// Whether the group has yet to start. Nobody knows before who has a key or a channel.
+    /// Whether the group has not started yet. Until then the owner of a key or channel is unknown.
     pub fn is_reading(&self) -> bool {
         self.stage.get() == Stage::Reading
     }
 
-    /// How far it is; none if it is over.
+    /// Returns the progress, or `None` once loading is complete.
     pub fn now(&self, shard: &Shard) -> Option<Load> {
         let total = self.recovery.total_bytes();
         let group = shard.group.borrow();
@@ -126,14 +125,14 @@ impl Loading {
     }
 }
 
-/// Whether everything up to an index has been applied, or is no longer in the log because nobody
-/// else had it.
+/// Whether the log has been applied up to `end`, or up to its last index if uncommitted entries
+/// were truncated.
 fn is_applied(status: &GroupStatus, end: Option<u64>) -> bool {
     status.applied.map(|applied| applied.index) >= end.min(status.last_index)
 }
 
 impl Loading {
-    /// Watches over it, and ends with it.
+    /// Reports progress until loading is complete.
     pub async fn run(shard: Rc<Shard>) {
         let loading = &shard.loading;
         let (mut told, mut reported_bytes) = (Instant::now(), 0);
@@ -141,17 +140,11 @@ impl Loading {
             // Without a leader, nothing is applied and there is no progress to report.
             if told.elapsed() >= TELL && load.loaded != reported_bytes {
                 (told, reported_bytes) = (Instant::now(), load.loaded);
-                tracing::info!(
-                    "reading the data: {:.0} % of {} MB, {:.0} MB/s, {} s left",
-                    load.percent(),
-                    load.total / 1_000_000,
-                    load.speed(),
-                    load.left().as_secs()
-                );
+                tracing::info!(percent = %format_args!("{:.0}", load.percent()), total_mb = load.total / 1_000_000, mb_per_sec = %format_args!("{:.0}", load.speed()), eta_secs = load.left().as_secs(), "loading data");
             }
             sleep(LOOK).await;
             if let Some(group) = &*shard.group.borrow() {
-                // A follower sends its clients to the leader, and one without a leader lets them wait.
+                // A follower redirects clients to the leader, or parks them while there is none.
                 let answers = group.is_leader() || !group.has_other_voters();
                 loading.refuses.set(loading.is_long.get() && answers);
             }
@@ -159,26 +152,26 @@ impl Loading {
         loading.stage.set(Stage::Over);
         loading.refuses.set(false);
         if loading.is_long.get() {
-            tracing::info!("the data is there after {:?}", loading.since.get().elapsed());
+            tracing::info!(elapsed = ?loading.since.get().elapsed(), "data loaded");
         }
     }
 }
 
-/// The group has started: what is left is to apply its log.
+/// Moves to the log replay stage once the group has started.
 pub(crate) fn snapshot_is_read(shard: &Shard) {
     let end = shard.group().status().last_index;
     shard.loading.stage.set(Stage::Applying(end));
 }
 
-/// How many bytes there are to read: the newest snapshot and the log, or what a new node takes in from
-/// `redis`. What cannot be looked at counts as nothing; whoever reads it will say why.
+/// Returns the bytes to load: the newest snapshot and the log, or the Redis files that a new node
+/// imports. Unreadable files count as 0; loading reports the error.
 pub fn bytes_on_disk(disk: &dyn Disk, dir: &Path, redis: &RedisFiles) -> u64 {
     let log: u64 = sizes(disk, &dir.join("aof"), ".aof").iter().sum();
     let own = log + sizes(disk, &dir.join("snapshots"), ".rdb").last().copied().unwrap_or(0);
     if own > 0 { own } else { redis.bytes(disk) }
 }
 
-/// The sizes of the files whose names end so.
+/// Returns the sizes of the files in `dir` whose names end with `end`.
 pub(crate) fn sizes(disk: &dyn Disk, dir: &Path, end: &str) -> Vec<u64> {
     let names = disk.list(dir).unwrap_or_default().into_iter().filter(|name| name.ends_with(end));
     names.filter_map(|name| disk.open(&dir.join(name), OpenMode::Read).ok()?.len().ok()).collect()

@@ -13,7 +13,7 @@ use quoris_engine::{Engine, Seeds, Settings, Stamp, UnknownCommand};
 use crate::budget::Chore;
 use crate::{Shard, expiry, functions, migration, settings, verify};
 
-/// Writing a bit of a snapshot.
+/// One step of writing a snapshot.
 const SNAPSHOT: Chore = Chore::new("snapshot", 10_000);
 
 /// The engine as the shard's state machine.
@@ -21,21 +21,20 @@ pub struct ShardMachine {
     /// Weak, because the group, which the shard owns, owns the machine.
     shard: Weak<Shard>,
     applied: Option<LogPosition>,
-    /// Why nothing is applied any more.
+    /// The error that has stopped this machine from applying entries.
     defect: Option<String>,
 }
 
 impl ShardMachine {
-    /// The machine of this replica's group.
     pub fn new(shard: &Rc<Shard>) -> Self {
         ShardMachine { shard: Rc::downgrade(shard), applied: None, defect: None }
     }
 
     fn shard(&self) -> Rc<Shard> {
-        self.shard.upgrade().expect("the node stops its group before it goes away")
+        self.shard.upgrade().expect("the node stops its group before it is dropped")
     }
 
-    /// The same for whoever writes a snapshot, and may notice late that the node has stopped.
+    /// Returns the shard unless the node has stopped, which the snapshot builder may notice late.
     fn running(&self) -> Option<Rc<Shard>> {
         self.shard.upgrade().filter(|shard| shard.has_frontend())
     }
@@ -62,7 +61,7 @@ impl Machine for ShardMachine {
         let shard = self.shard();
         let known = shard.cluster().newest_version();
         if self.defect.is_none() && entry.stamp.engine_version > known {
-            self.defect = Some(newer(entry.position, "behaviour"));
+            self.defect = Some(newer(entry.position, "behavior"));
         }
         if self.defect.is_some() {
             return;
@@ -112,7 +111,7 @@ impl Machine for ShardMachine {
         if shard.verifying.is_wrong() {
             return Progress::Busy;
         }
-        // A script that has paused goes on looking at the state as it is.
+        // A paused script borrows the engine.
         let Ok(mut engine) = shard.engine.try_borrow_mut() else { return Progress::Busy };
         if engine.is_digesting() {
             shard.verifying.hurry();
@@ -167,7 +166,7 @@ impl Machine for ShardMachine {
         loaded: Box<dyn Load>,
     ) -> anyhow::Result<()> {
         let loaded: Box<dyn Any> = loaded;
-        let loaded = loaded.downcast::<EngineLoader>().expect("it is one of this machine's");
+        let loaded = loaded.downcast::<EngineLoader>().expect("the loader was created by this machine");
         let mut restored = loaded.0.finish().context("read the snapshot")?;
         let shard = self.shard();
         restored.inherit_script_host(&mut shard.engine.borrow_mut());
@@ -187,7 +186,7 @@ fn written(goes_on: bool) -> Progress {
     if goes_on { Progress::More } else { Progress::Complete }
 }
 
-/// Takes a snapshot in, possibly on another thread.
+/// Loads a snapshot into a new engine, possibly on another thread.
 struct EngineLoader(Loader);
 
 impl Load for EngineLoader {
@@ -208,12 +207,11 @@ impl Check for EngineCheck {
     }
 }
 
-/// An engine with nothing in it.
 pub fn empty_engine(hash_seed: [u8; 16]) -> Engine {
     Engine::new(Settings::default(), Seeds { hash: hash_seed })
 }
 
-/// What stops a node that was not upgraded with the others.
+/// The error for an entry that only a newer release can apply.
 fn newer(position: LogPosition, what: &str) -> String {
     format!(
         "entry {position} asks for a {what} that this release does not know: start a newer release \
@@ -227,7 +225,7 @@ fn stamp_of(stamp: quoris_consensus::Stamp) -> Stamp {
 }
 
 impl Shard {
-    /// Counts what an entry has done, and drops what it has removed.
+    /// Adds an entry's effects to the statistics, and frees the values that it removed.
     #[inline]
     pub fn count(&self, effects: &mut Effects) {
         let counts = &self.counts;
@@ -238,7 +236,7 @@ impl Shard {
         self.reclaim.free(std::mem::take(&mut effects.garbage));
     }
 
-    /// Does what an entry asks of the replica itself. Effects that concern clients are none of that.
+    /// Handles an effect that concerns the replica itself. Effects for clients are ignored here.
     pub fn obey(&self, effect: &Effect, tag: Option<u64>, stamp: Stamp) {
         match effect {
             Effect::Functions => self.adopted.announce(),
@@ -250,7 +248,7 @@ impl Shard {
             | Effect::Flushed { .. }
             | Effect::Notify { .. }
             | Effect::Feed
-            | Effect::Publish { .. } => {} // Nobody moves slots yet.
+            | Effect::Publish { .. } => {}
         }
     }
 }

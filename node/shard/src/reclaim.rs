@@ -1,8 +1,8 @@
-//! Frees what is big on a thread of its own, so that removing a million elements does not keep the
-//! node thread.
+//! Lazy freeing: drops large values on a background thread, so that deleting a million elements
+//! does not block the node thread.
 //!
-//! The engine hands out what it has removed; here it is dropped. Under simulation, which has no
-//! threads, that happens at once. Nothing that a client can observe depends on when it happens, but
+//! The engine returns the values that it has removed, and this module drops them. In simulation,
+//! which has no threads, they are dropped immediately. The timing is invisible to clients, except
 //! for two counters in `INFO memory`.
 
 use std::io;
@@ -12,17 +12,17 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 
 use quoris_consensus::Offload;
 
-/// Loads that may wait for the thread. When it is that far behind, the node thread frees things
-/// itself, or memory would grow without bound.
+/// Capacity of the queue. When it is full, the node thread frees values itself, so that memory
+/// cannot grow without bound.
 const WAITING_MAX: usize = 4096;
 
-/// Where big things are dropped.
+/// Handle to the lazy-free thread.
 pub struct Reclaim {
     queue: Option<SyncSender<Load>>,
     counts: Arc<Counts>,
 }
 
-/// Things to drop, and how many they are.
+/// A batch of values to drop.
 struct Load {
     things: Box<dyn Send>,
     count: u64,
@@ -32,17 +32,17 @@ struct Load {
 struct Counts {
     pending: AtomicU64,
     freed: AtomicU64,
-    /// How many of them do not count any more.
+    /// Value of `freed` at the last reset.
     forgotten: AtomicU64,
 }
 
 impl Reclaim {
-    /// Starts the thread, unless there are to be none. It ends when this is dropped, after what it
-    /// was given.
+    /// Starts the thread, unless `offload` is inline. After this handle is dropped, the thread
+    /// drains its queue and exits.
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
-    #[expect(clippy::disallowed_methods, reason = "this thread's home")]
+    #[expect(clippy::disallowed_methods, reason = "the lazy-free thread is spawned here")]
     pub fn start(offload: Offload) -> io::Result<Self> {
         let counts = Arc::<Counts>::default();
         if offload == Offload::Inline {
@@ -56,7 +56,7 @@ impl Reclaim {
         Ok(Reclaim { queue: Some(queue), counts })
     }
 
-    /// Drops things, sooner or later.
+    /// Drops `values` in the background if possible, and immediately otherwise.
     pub fn free<T: Send + 'static>(&self, things: Vec<T>) {
         if things.is_empty() {
             return;
@@ -75,17 +75,16 @@ impl Reclaim {
         }
     }
 
-    /// How many things wait to be dropped.
+    /// Number of values waiting to be dropped.
     pub fn pending(&self) -> u64 {
         self.counts.pending.load(Relaxed)
     }
 
-    /// How many have been dropped since the start, or since that was forgotten.
+    /// Number of values dropped since startup or the last reset.
     pub fn freed(&self) -> u64 {
         self.counts.freed.load(Relaxed) - self.counts.forgotten.load(Relaxed)
     }
 
-    /// Counts from zero again.
     pub fn forget(&self) {
         self.counts.forgotten.store(self.counts.freed.load(Relaxed), Relaxed);
     }
@@ -106,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// Says on which thread it was dropped.
+    /// Reports the thread on which it is dropped.
     struct Teller(Sender<Thread>);
 
     impl Drop for Teller {

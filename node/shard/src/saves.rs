@@ -1,8 +1,8 @@
-//! Snapshots that somebody asks for, and what is told of all of them.
+//! Snapshots requested by clients, and the statistics of all snapshots.
 //!
-//! The shard takes a snapshot by itself whenever its log has grown enough. `SAVE`, `BGSAVE` and
-//! `BGREWRITEAOF` make it take one now; the log before it is deleted, which is what rewriting means
-//! here. One is taken at a time.
+//! The shard takes a snapshot automatically whenever its log has grown enough. `SAVE`, `BGSAVE` and
+//! `BGREWRITEAOF` request one immediately. The log before the snapshot is then purged, which is the
+//! equivalent of an AOF rewrite. Only one snapshot is taken at a time.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,10 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::Shard;
 
-/// How often it is looked whether a snapshot is there.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// What a snapshot was asked for as.
+/// The kind of command that requested a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// `SAVE` and `BGSAVE`.
@@ -27,34 +26,33 @@ pub enum Purpose {
     Rewrite,
 }
 
-/// A snapshot under way.
+/// A requested snapshot in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Job {
-    /// What it was asked for as.
     pub purpose: Purpose,
-    /// When it began.
+    /// Start time.
     pub since: Instant,
 }
 
-/// How often snapshots were taken for one purpose, and how the last one went.
+/// Statistics of the snapshots of one kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Record {
-    /// How many have ended well.
+    /// Number of successful snapshots.
     pub count: u64,
-    /// How long the last one took.
+    /// Duration of the last requested snapshot.
     pub took: Option<Duration>,
     /// Whether the last one failed.
     pub failed: bool,
 }
 
-/// The newest snapshot when it was looked for.
+/// The newest snapshot at the last check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Newest {
-    /// Where it stands in the log; there may be none yet.
+    /// Its log index, or `None` if there is no snapshot.
     index: Option<u64>,
 }
 
-/// All snapshots of a node.
+/// State of a node's snapshot commands.
 pub struct Saves {
     job: Cell<Option<Job>>,
     next: Cell<Option<Purpose>>,
@@ -62,14 +60,14 @@ pub struct Saves {
     ended: watch::Sender<u64>,
     saved: Cell<Record>,
     rewritten: Cell<Record>,
-    /// The newest snapshot, once it has been looked for.
+    /// `None` until the first check.
     newest: Cell<Option<Newest>>,
     saved_ms: Cell<u64>,
     changes_then: Cell<u64>,
 }
 
 impl Saves {
-    /// Nothing has been saved since the start, which counts as the last time.
+    /// The start time counts as the time of the last save.
     pub fn new(started_ms: u64) -> Self {
         Saves {
             job: Cell::default(),
@@ -84,33 +82,32 @@ impl Saves {
         }
     }
 
-    /// The one under way.
+    /// The requested snapshot in progress, if any.
     pub fn job(&self) -> Option<Job> {
         self.job.get()
     }
 
-    /// What is to be done after it.
+    /// The snapshot that is scheduled to follow the current one.
     pub fn next(&self) -> Option<Purpose> {
         self.next.get()
     }
 
-    /// Begins one. There is none under way.
+    /// Starts a snapshot. None may be in progress.
     pub fn begin(&self, purpose: Purpose) {
         self.job.set(Some(Job { purpose, since: Instant::now() }));
         self.asked.notify_one();
     }
 
-    /// Has one begun after the one under way.
+    /// Schedules a snapshot to start after the current one.
     pub fn schedule(&self, purpose: Purpose) {
         self.next.set(Some(purpose));
     }
 
-    /// Changes whenever one has ended.
+    /// Subscribes to the count of finished requests, successful or not.
     pub fn ended(&self) -> watch::Receiver<u64> {
         self.ended.subscribe()
     }
 
-    /// How those for a purpose went.
     pub fn record(&self, purpose: Purpose) -> Record {
         self.records(purpose).get()
     }
@@ -127,12 +124,13 @@ impl Saves {
         self.saved_ms.get()
     }
 
-    /// How many changes there had been by then.
+    /// Value of the change counter at the newest snapshot.
     pub fn changes_then(&self) -> u64 {
         self.changes_then.get()
     }
 
-    /// Looks whether the shard has taken a snapshot by itself since the last look.
+    /// Checks whether the shard has taken an automatic snapshot since the last call, and records it
+    /// if so.
     pub fn look(&self, newest: Option<LogPosition>, now_ms: u64, changes: u64) -> bool {
         let newest = Newest { index: newest.map(|position| position.index) };
         let before = self.newest.replace(Some(newest));
@@ -160,12 +158,12 @@ impl Saves {
         if let Some(purpose) = self.next.take() {
             self.begin(purpose);
         }
-        tracing::info!("{:?} ended after {:?}", job.purpose, job.since.elapsed());
+        tracing::info!(kind = ?job.purpose, elapsed = ?job.since.elapsed(), "snapshot request finished");
         self.ended.send_modify(|count| *count += 1);
     }
 }
 
-/// Takes the snapshots that are asked for, until it is dropped.
+/// Takes the requested snapshots. Runs until dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let saves = &shard.saves;
     loop {
@@ -189,8 +187,9 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 }
 
 impl Shard {
-    /// Takes a snapshot of everything applied by now; whether that worked. One that is there already
-    /// will do. If it cannot be written, the shard tries again by itself, but nobody waits for that.
+    /// Ensures that a snapshot covers everything applied so far, and returns whether that
+    /// succeeded. An existing snapshot may suffice. After a write error it returns false, while the
+    /// group keeps retrying in the background.
     pub async fn take_snapshot(&self) -> bool {
         let group = self.group();
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
@@ -205,11 +204,12 @@ impl Shard {
             if status.standing.fault.is_some() || saving.failures > failures {
                 return false;
             }
-            // One that is under way may have begun too early, and then another one is needed.
+            // A snapshot in progress may have started too early, in which case another is triggered
+            // after it.
             if saving.since.is_none()
                 && let Err(error) = group.trigger_snapshot().await
             {
-                tracing::error!("take a snapshot: {error}");
+                tracing::error!(%error, "failed to trigger a snapshot");
                 return false;
             }
             sleep(LOOK).await;

@@ -1,19 +1,20 @@
-//! Directives that belong to the shard rather than to the node: see [`Settings::NAMES`].
+//! Replicates the directives that belong to the shard rather than to the node; see
+//! [`Settings::NAMES`].
 //!
-//! What a command does must not depend on which replica runs it, so these are part of the
-//! replicated state and change by an entry. A node's own file is no more than a wish:
+//! A command must behave the same on every replica, so these settings are part of the replicated
+//! state and change only through entries. The values in a node's configuration file are *pending*
+//! until they are replicated:
 //!
-//! ```text
-//! a node starts                its engine has the defaults, or what its snapshot and log say
-//! it becomes the leader        it proposes what its file gives and the shard has otherwise; clients
-//!                              wait until that has been applied
-//! CONFIG SET on the leader     an entry; a wish for the same directive is dropped
-//! CONFIG SET on a follower     refused, naming the leader
-//! an entry changes a setting   every replica's configuration follows, so CONFIG GET tells the truth
-//! ```
+//! | event | effect |
+//! |---|---|
+//! | a node starts | its engine has the defaults, or the values from its snapshot and log |
+//! | it becomes the leader | it proposes the pending values that differ; clients wait until they are applied |
+//! | `CONFIG SET` on the leader | proposes an entry; a pending value for the same directive is dropped |
+//! | `CONFIG SET` on a follower | is rejected with an error that names the leader |
+//! | an entry changes a setting | every replica updates its configuration, so `CONFIG GET` is accurate |
 //!
-//! So the file of the node that leads first decides, and an edited file takes effect when its node
-//! has been started again and leads.
+//! The file of the first leader therefore decides, and an edited file takes effect once its node
+//! has restarted and become the leader.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -28,17 +29,19 @@ use tokio::time::timeout;
 use crate::Shard;
 use crate::tags::SETTINGS;
 
-/// After this long a proposal is made again: it may have been lost with an office that was won back.
+/// Interval at which the proposal is repeated. It may have been lost if this node lost and regained
+/// leadership.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// What this node's file says about the shard and has not been told it.
+/// Shard settings from this node's configuration that have not been replicated yet.
 pub struct PendingSettings {
     open: RefCell<Vec<(&'static str, String)>>,
     settled: Notify,
 }
 
 impl PendingSettings {
-    /// What the node's file gives, by the name of the setting, and what the topology says.
+    /// `given` returns the configured value of a setting by name. `is_single_shard` comes from the
+    /// topology.
     pub fn new(given: impl Fn(&str) -> Option<String>, is_single_shard: bool) -> Self {
         let given = |name| Some((name, given(name)?));
         let mut open: Vec<_> = Settings::NAMES.into_iter().filter_map(given).collect();
@@ -55,7 +58,7 @@ impl PendingSettings {
         self
     }
 
-    /// Whether there are none, so that a leader may serve.
+    /// Whether no settings are pending, so that a leader may serve.
     #[inline]
     pub fn are_settled(&self) -> bool {
         self.open.borrow().is_empty()
@@ -72,12 +75,12 @@ impl PendingSettings {
     }
 }
 
-/// Proposes the wishes once this node leads, until it is dropped.
+/// Proposes the pending settings once this node is the leader. Runs until dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut standing = shard.group().watch();
     loop {
         while shard.group().is_leader() && !shard.pending_settings.are_settled() {
-            // Before it has applied what its log holds, it does not know what the shard has.
+            // The shard's current settings are known only after the log has been applied.
             if shard.group().renew_lease().await.is_err() {
                 break;
             }
@@ -87,13 +90,13 @@ pub(crate) async fn run(shard: Rc<Shard>) {
                 Some(payload) => shard.propose(SETTINGS, payload),
                 None => shard.pending_settings.drop_all(),
             }
-            // What counts is whether they are settled, which is looked at next.
+            // The loop condition checks the result.
             let _ = timeout(AGAIN, shard.pending_settings.settled.notified()).await;
         }
         if shard.group().is_leader() {
             shard.frontend().look_again();
         } else if !shard.cluster().is_alone() {
-            // What an operator set here and nobody committed is not so.
+            // Revert local changes that were never committed.
             follow(&shard);
         }
         if standing.changed().await.is_err() {
@@ -102,41 +105,43 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     }
 }
 
-/// Has people told what the shard's settings are; returns what they were told wrong.
+/// Copies the replicated settings into the node's configuration, and returns the names that
+/// differed.
 fn follow(shard: &Shard) -> Vec<&'static str> {
     let engine = shard.engine.borrow();
     shard.frontend().follow(engine.settings())
 }
 
 impl Shard {
-    /// Has people told what the shard's settings are, whatever this node's file says.
+    /// Overwrites the node's configuration with the shard's replicated settings.
     pub fn follow_settings(&self) {
         follow(self);
     }
 }
 
-/// An entry that was proposed at `stamped_ms` has changed settings.
+/// Handles a change of settings by an entry that was stamped at `stamped_ms`.
 pub(crate) fn changed(shard: &Shard, tag: Option<u64>, stamped_ms: u64) {
     let news = follow(shard);
     if tag == Some(SETTINGS) {
         shard.pending_settings.drop_all();
     } else if stamped_ms > shard.started_ms {
-        // Somebody has set them since this node read its file.
+        // A change made after this node read its file overrides the pending value.
         shard.pending_settings.open.borrow_mut().retain(|(wished, _)| !news.contains(wished));
     }
 }
 
-/// An entry with this tag has been applied.
+/// Drops the pending settings if their entry was applied without taking effect.
 pub(crate) fn applied(shard: &Shard, tag: Option<u64>) {
     if tag == Some(SETTINGS) && !shard.pending_settings.are_settled() {
         let open = shard.pending_settings.open.borrow();
-        tracing::warn!("the shard does not take these settings of this node's file: {open:?}");
+        tracing::warn!(settings = ?open, "the shard rejected settings from this node's configuration");
         drop(open);
         shard.pending_settings.drop_all();
     }
 }
 
-/// The entry that makes `settings` what is wished for; `None` if they are that.
+/// Builds the entry that applies `pending` to `settings`, or returns `None` if nothing would
+/// change.
 fn payload(wishes: &[(&'static str, String)], settings: &Settings) -> Option<Bytes> {
     let mut words: Vec<&[u8]> = vec![b"quoris.setting"];
     for (name, value) in wishes {
@@ -170,7 +175,7 @@ mod tests {
         let payload = payload(&wishes(&[], false), &Settings::default());
         let payload = payload.expect("one shard is the default");
         assert!(String::from_utf8_lossy(&payload).contains("several-shards\r\n$3\r\nyes\r\n"));
-        assert!(wishes(&[("maxclients", "77")], true).is_empty(), "it is no setting of the shard");
+        assert!(wishes(&[("maxclients", "77")], true).is_empty(), "maxclients is not a shard setting");
     }
 
     #[test]

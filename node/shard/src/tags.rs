@@ -1,24 +1,24 @@
-//! By which tags entries are known to those who have proposed them.
+//! Tags that identify an entry to the node that proposed it.
 //!
-//! Batches of clients count up from 1, and so do, from far above, entries that move slots. Everything
-//! else that a replica proposes on its own account has a tag of its own, which all its entries share; a
-//! new chore takes the next free number from above.
+//! Client batches are numbered from 1, and migration entries from the start of [`MIGRATION`]. Every
+//! other kind of internal entry has one fixed tag. A new kind takes the next free number counting
+//! down from `u64::MAX`.
 
 use std::ops::Range;
 
-/// Move slots, or bring what a server of another kind has, each with the next of these tags.
+/// Tags for slot migration and for writes from an upstream master. Each entry takes the next one.
 pub const MIGRATION: Range<u64> = 1 << 62..1 << 63;
-/// Removes keys whose time has come.
+/// Removes expired keys.
 pub const EXPIRY: u64 = 0;
-/// Gives the shard the settings of its leader's file.
+/// Replicates the settings from the leader's configuration.
 pub const SETTINGS: u64 = u64::MAX;
-/// Gives the shard the functions that the cluster has agreed upon.
+/// Installs the cluster's function libraries.
 pub const FUNCTIONS: u64 = u64::MAX - 1;
-/// Removes keys that `MIGRATE` has given to another server.
+/// Removes keys that `MIGRATE` has transferred to another server.
 pub const DEPARTED: u64 = u64::MAX - 2;
-/// Removes keys to make room for others, or says that there is none.
+/// Evicts keys, or replicates the out-of-memory state.
 pub const EVICTION: u64 = u64::MAX - 4;
-/// Tells servers of another kind that follow the shard.
+/// Propagates a command to Redis replicas.
 pub const TOLD: u64 = u64::MAX - 5;
-/// Has the replicas compare their states.
+/// Starts a round of replica verification.
 pub const VERIFY: u64 = u64::MAX - 3;

@@ -6,11 +6,11 @@
 //!   [quorum clock](quoris_consensus::ClockSkew) and transfers leadership.
 //! - Shard time does not decrease. If it is ahead of the clock, because a majority of the clocks was
 //!   wrong, it advances at [`NUMERATOR`]/[`DENOMINATOR`] of real time until the clock has caught up.
-//!   Meanwhile relative TTLs last up to a tenth longer, and absolute deadlines come early.
+//!   Meanwhile relative TTLs last up to a tenth longer, and absolute expiration times come early.
 //! - An operator can set it back with [`Shard::reset_time`].
 //!
-//! Reads hide only what has expired at the last *applied* timestamp. A leader whose clock has passed a
-//! deadline that matters to a read first calls [`Shard::commit_time`].
+//! Reads hide only what has expired at the last *applied* timestamp. A leader whose clock has
+//! passed an expiration time that matters to a read first calls [`Shard::commit_time`].
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -32,16 +32,17 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// because it includes the time that the data spends in transit.
 const IMPORT_LAG_MAX_MS: u64 = 60_000;
 
-/// How much of the time that passes counts while the shard is ahead of the clock.
+/// Rate of shard time relative to real time while it is ahead of the clock.
 const NUMERATOR: u128 = 9;
 const DENOMINATOR: u128 = 10;
 
-/// What this node knows of the shard's time.
+/// This node's view of shard time.
 #[derive(Debug, Default)]
 pub struct ShardTime {
     /// The newest time that an entry was stamped with.
     stamped_ms: Cell<u64>,
-    /// While the shard is ahead: what its time was at a moment.
+    /// While shard time is ahead of the clock: a monotonic instant and the shard time at that
+    /// instant.
     anchor: Cell<Option<(Instant, u64)>>,
     /// The latest [`ClockSkew::correction_ms`]; zero on a follower.
     correction_ms: Cell<i64>,
@@ -205,7 +206,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 }
 
 impl ShardTime {
-    /// An entry bears this time.
+    /// Records the timestamp of an entry.
     pub fn stamped(&self, ms: u64) {
         self.stamped_ms.set(self.stamped_ms.get().max(ms));
     }
@@ -235,7 +236,7 @@ impl ShardTime {
             return clock_ms;
         }
         if reckoned < stamped_ms {
-            // Another leader has come further.
+            // Another leader has stamped a later time.
             self.anchor.set(Some((now, stamped_ms)));
         }
         reckoned.max(stamped_ms)
@@ -268,7 +269,7 @@ mod tests {
         let shown = |ms: u64| time.at(after(begin, ms), ms);
         assert_eq!(shown(0), HOUR_MS);
         assert_eq!(shown(1000), HOUR_MS + 900);
-        // What is stamped meanwhile loses nothing to rounding.
+        // Frequent stamps do not accumulate rounding errors.
         for ms in 1001..2000 {
             time.stamped(shown(ms));
         }
@@ -287,7 +288,7 @@ mod tests {
             let offset_ms = [0, 5, 300, 20_000][(state >> 40) as usize % 4];
             let (now, clock_ms) = (after(begin, step * 7), step * 7 + offset_ms);
             if (state >> 33).is_multiple_of(16) {
-                // The stamp of another leader, which follows all that were before.
+                // A stamp from another leader, which is at least as late as all earlier ones.
                 time.stamped(last + offset_ms);
                 last += offset_ms;
             }

@@ -1,23 +1,23 @@
-//! Replicas prove to each other that they are equal, while they serve.
+//! Online verification that the replicas of a shard have identical state.
 //!
-//! All replicas of a shard that have applied the same entry hold the same state, to the last bit. A
-//! fault in the program or in the memory of a machine could end that in silence, and would then be
-//! found by whoever reads the wrong value after a failover. So it is looked for:
+//! Replicas that have applied the same entry must hold exactly the same state. A bug or a memory
+//! error could break that silently, and clients would read wrong values after a failover.
+//! Divergence is detected and repaired as follows:
 //!
-//! 1. Every `verify-period` seconds, or at `CLUSTER VERIFY`, the leader proposes an entry that says no
-//!    more than "now".
-//! 2. Whoever applies it digests its state as of there: in steps of a fraction of a millisecond, while
-//!    it goes on, as a snapshot is written. Both are the same walk and exclude each other: a replica
-//!    that is writing a snapshot sits the round out, and a snapshot that is due waits for the digest.
-//! 3. Replicas tell their digests with their pings, and each compares for itself
+//! 1. Every `verify-period` seconds, or on `CLUSTER VERIFY`, the leader proposes a marker entry.
+//! 2. Each replica computes a digest of its state as of that entry, in sub-millisecond steps while
+//!    it keeps serving. Digests and snapshots use the same traversal and exclude each other: a
+//!    replica that is writing a snapshot skips the round, and a due snapshot waits for the digest.
+//! 3. The replicas exchange digests in their pings, and each compares them
 //!    ([`Comparison`](quoris_cluster::Comparison)).
-//! 4. One that differs from the majority is wrong, whatever it leads or has promised. It serves nobody
-//!    from then on, gives up leadership and takes no snapshots. It fetches a snapshot from one that is
-//!    right, and starts again from that and its own log; its vote and its log stay what they are, so
-//!    that nothing it has acknowledged is forgotten.
-//! 5. Once it is back, the leader has everybody compare again.
+//! 4. A replica that differs from the majority has diverged, even if it is the leader. It stops
+//!    serving, transfers leadership and takes no snapshots. It fetches a snapshot from a correct
+//!    replica and restarts from that snapshot and its own log. It keeps its vote and log, so no
+//!    acknowledged entry is lost.
+//! 5. When it is back, the leader starts another round.
 //!
-//! Where no majority agrees, all of them say so and go on: nobody knows who is wrong.
+//! If no majority agrees, the diverged replica cannot be identified. All replicas log an error and
+//! continue.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -36,29 +36,29 @@ use crate::Shard;
 use crate::budget::Chore;
 use crate::tags::VERIFY;
 
-/// The entry.
+/// The marker entry.
 const PAYLOAD: &[u8] = b"*1\r\n$13\r\nquoris.verify\r\n";
 
-/// Digesting a bit of the state.
+/// One step of computing the digest.
 const DIGEST: Chore = Chore::new("state-digest", 10_000);
 
-/// How often reports are compared; they come with pings.
+/// How often the digests received with pings are compared.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Between two steps of a digest. It has time: clients come first.
+/// Pause between the steps of a digest, which has lower priority than clients.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// After a replica was found wrong, the next round comes as soon as it is back, but not before.
+/// Minimum time between a round that found a divergence and the follow-up round after the rebuild.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// How often a node that is wrong looks whether it has been elected, or has caught up.
+/// How often a diverged node checks whether it has caught up with the fetched snapshot.
 const GLANCE: Duration = Duration::from_millis(50);
 
-/// How far the comparison of replicas has come on this node.
+/// State of replica verification on this node.
 pub struct Verifying {
-    /// An entry has asked for it, and has not been applied to its end.
+    /// The entry being applied has requested a digest.
     is_asked: Cell<bool>,
-    /// The entry as of which the state is being digested.
+    /// Index of the entry whose state is being digested.
     digesting: Cell<Option<u64>>,
     begun: Notify,
     /// A snapshot waits for the digest to be complete.
@@ -82,23 +82,23 @@ impl Default for Verifying {
 }
 
 impl Verifying {
-    /// An entry asks for a digest of the state behind it.
+    /// Requests a digest of the state after the current entry.
     pub(crate) fn ask(&self) {
         self.is_asked.set(true);
     }
 
-    /// A snapshot waits for the digest to be complete, which then hurries.
+    /// Removes the pauses from the current digest, because a snapshot is waiting for it.
     pub(crate) fn hurry(&self) {
         self.is_awaited.set(true);
     }
 
-    /// Whether this node's state is known to be wrong, so that nobody may see it.
+    /// Whether this node's state has diverged and must not be served.
     pub fn is_wrong(&self) -> bool {
         self.is_wrong.get()
     }
 }
 
-/// An entry has been applied.
+/// Starts a digest if the entry just applied has requested one.
 pub(crate) fn applied(shard: &Shard, position: LogPosition) {
     let verifying = &shard.verifying;
     if !verifying.is_asked.take() {
@@ -107,7 +107,7 @@ pub(crate) fn applied(shard: &Shard, position: LogPosition) {
     verifying.last.set(Instant::now());
     let mut engine = shard.engine.borrow_mut();
     if engine.is_writing_snapshot() || engine.is_digesting() {
-        tracing::info!("this node sits out the comparison of entry {}", position.index);
+        tracing::info!(index = position.index, "skipping verification round: a snapshot or digest is in progress");
         return;
     }
     engine.begin_digest();
@@ -116,7 +116,8 @@ pub(crate) fn applied(shard: &Shard, position: LogPosition) {
 }
 
 impl Shard {
-    /// Has the replicas compare their states, if all of them know how. This node leads.
+    /// Starts a verification round. Returns false if the engine version does not support it. Must
+    /// be called on the leader.
     pub fn propose_verification(&self) -> bool {
         let is_known = self.engine_version() >= version::VERIFY;
         if is_known {
@@ -127,7 +128,7 @@ impl Shard {
     }
 }
 
-/// Digests the state whenever an entry has asked for it, until it is dropped.
+/// Computes the requested digests. Runs until dropped.
 pub(crate) async fn digest(shard: Rc<Shard>) {
     let verifying = &shard.verifying;
     let mut buffer = Vec::new();
@@ -147,7 +148,7 @@ pub(crate) async fn digest(shard: Rc<Shard>) {
 }
 
 fn step(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
-    // A script that has paused goes on looking at the state as it is.
+    // A paused script borrows the engine.
     let Ok(mut engine) = shard.engine.try_borrow_mut() else { return };
     if !engine.is_digesting() {
         // The state has been replaced as a whole.
@@ -161,14 +162,15 @@ fn step(shard: &Shard, index: u64, buffer: &mut Vec<u8>) {
     if let Some(digest) = digest {
         shard.verifying.digesting.set(None);
         shard.cluster().report(index, digest);
-        tracing::info!("the state as of entry {index} has the digest {digest:032x}");
+        tracing::info!(index, digest = %format_args!("{digest:032x}"), "computed state digest");
     }
 }
 
-/// Begins rounds while this node leads, and draws the consequences of all, until it is dropped.
+/// Starts rounds while this node is the leader, and acts on their results. Runs until dropped or a
+/// rebuild.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut last = Comparison::default();
-    // Somebody was wrong, and has not been compared since.
+    // A replica had diverged and has not been verified since.
     let mut is_unconfirmed = false;
     loop {
         sleep(LOOK).await;
@@ -206,19 +208,14 @@ fn tell(shard: &Shard, found: &Comparison) {
     }
     if !wrong.is_empty() {
         let wrong = cluster.names_of(wrong);
-        tracing::error!(
-            "as of entry {index} the state of {wrong} is not that of the shard's majority; it has to \
-             be rebuilt from the others, which it does by itself"
-        );
+        tracing::error!(index, nodes = %wrong, "replica state differs from the shard's majority; it will be rebuilt automatically");
     } else if !at_odds.is_empty() {
         let at_odds = cluster.names_of(at_odds);
-        tracing::error!(
-            "as of entry {index} the states of {at_odds} differ, and no majority says which is right"
-        );
+        tracing::error!(index, nodes = %at_odds, "replica states differ and no majority agrees");
     }
 }
 
-/// Serves nobody any more, fetches the state of a replica that is right, and starts again.
+/// Stops serving, fetches a snapshot from a correct replica and restarts the node.
 async fn rebuild(shard: &Rc<Shard>, found: &Comparison) {
     shard.verifying.is_wrong.set(true);
     shard.frontend().look_again();
@@ -227,30 +224,31 @@ async fn rebuild(shard: &Rc<Shard>, found: &Comparison) {
         () = keep_out_of_office(&group, &found.right, shard.cluster().retry_backoff()) => {}
         () = fetch(&group, &found.right, shard.cluster().background_backoff()) => {}
     }
-    tracing::warn!("starting again from the state of another replica");
+    tracing::warn!("restarting from the snapshot of another replica");
     shard.stop.ask(Exit::Restart);
 }
 
-/// It may be elected meanwhile, for its log is as good as any.
+/// Transfers leadership away whenever this node has it. It can still be elected, because its log is
+/// valid.
 async fn keep_out_of_office(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
     loop {
         for node in right {
             if group.is_leader()
                 && let Err(error) = group.transfer_leader(*node).await
             {
-                tracing::warn!("hand leadership to {node:016x}: {error}");
+                tracing::warn!(to = %format_args!("{node:016x}"), %error, "failed to transfer leadership");
             }
         }
         sleep(backoff.next_delay()).await;
     }
 }
 
-/// Fetches a snapshot, and waits until this node's log reaches as far.
+/// Fetches a snapshot, and waits until this node has applied its log up to the snapshot's index.
 async fn fetch(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
     let applied = || group.status().applied.map_or(0, |position| position.index);
-    // Whatever snapshot this node has or is about to complete, the other one is newer.
+    // The fetched snapshot is then at least as new as any that this node has or is writing.
     let wanted = applied();
-    // The leader has enough to do.
+    // Try the leader last, because it has the most load.
     let mut peers = right.to_vec();
     peers.sort_by_key(|node| Some(*node) == group.leader());
     for node in peers.iter().cycle() {
@@ -261,7 +259,7 @@ async fn fetch(group: &GroupHandle, right: &[RaftId], mut backoff: Backoff) {
                 }
                 return;
             }
-            Err(error) => tracing::warn!("fetch the state of node {node:016x}: {error}"),
+            Err(error) => tracing::warn!(from = %format_args!("{node:016x}"), %error, "failed to fetch a snapshot"),
         }
         sleep(backoff.next_delay()).await;
     }

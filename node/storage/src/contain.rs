@@ -1,14 +1,12 @@
-//! Runs code that may panic without ending the process.
+//! Runs code that may panic without aborting the process.
 //!
-//! sled panics on some of what a power cut leaves of its files, and a release
-//! build ends at the first panic, because a node that goes on after one could
-//! come to differ from its replicas. Nothing of the kind can come of reading a
-//! database for an operator. So such code runs on a thread of its own, and if it
-//! panics there, the thread says why and rests until the process ends: the hook
-//! that a panic calls first need not return. What the thread has open stays
-//! open.
+//! sled panics on some files left by a power failure. A release build aborts on the first panic,
+//! because a node that continued could diverge from its replicas. That risk does not apply to
+//! reading the event history, so such code runs on its own thread. If it panics, the panic hook
+//! reports the message and parks the thread forever instead of returning. Files that the thread has
+//! open stay open.
 //!
-//! Without the hook, as in tests, the thread unwinds, which comes to the same.
+//! Without the hook, as in tests, the thread unwinds, with the same result for the caller.
 
 use std::cell::Cell;
 use std::io;
@@ -16,16 +14,16 @@ use std::panic;
 use std::sync::mpsc::channel;
 use std::thread;
 
-/// Takes the message of a panic.
+/// Receives a panic message.
 type LastWords = Box<dyn FnOnce(String)>;
 
 thread_local! {
-    /// Set while the thread runs what may panic.
+    /// Set while the thread runs contained code.
     static LAST_WORDS: Cell<Option<LastWords>> = const { Cell::new(None) };
 }
 
-/// Lets panics within [`contained`] end their thread only. To be called once, by
-/// a binary.
+/// Installs a panic hook that confines panics inside [`contained`] to their thread. A binary calls
+/// this once.
 pub fn contain_panics() {
     let otherwise = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -37,11 +35,11 @@ pub fn contain_panics() {
     }));
 }
 
-/// Runs `work` on a thread of that name and waits for it.
+/// Runs `work` on a new thread called `name` and waits for the result.
 ///
 /// # Errors
-/// What it said when it panicked, or that there is no thread to be had.
-#[expect(clippy::disallowed_methods, reason = "this thread's home")]
+/// Returns the panic message if `work` panics, or the I/O error if the thread cannot be spawned.
+#[expect(clippy::disallowed_methods, reason = "the containing thread is spawned here")]
 pub fn contained<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -50,7 +48,7 @@ pub fn contained<T: Send + 'static>(
     let run = move || {
         let last_words = done.clone();
         LAST_WORDS.set(Some(Box::new(move |words| {
-            // Whoever waits has the other end.
+            // The caller holds the receiver until a result arrives.
             let _ = last_words.send(Err(words));
         })));
         let result = work();
@@ -58,6 +56,6 @@ pub fn contained<T: Send + 'static>(
         let _ = done.send(Ok(result));
     };
     thread::Builder::new().name(name.to_owned()).spawn(run)?;
-    let outcome = outcome.recv().unwrap_or_else(|_| Err("it panicked".to_owned()));
+    let outcome = outcome.recv().unwrap_or_else(|_| Err("the thread panicked".to_owned()));
     outcome.map_err(io::Error::other)
 }

@@ -1,8 +1,8 @@
-//! The border between the node and its disk.
+//! The file system abstraction.
 //!
-//! The traits say no more than POSIX promises, so that the simulated disk can
-//! be as unkind as a real one: a write is in the page cache until `sync_data`
-//! returns, and a name is in the cache until `sync_dir` returns.
+//! The traits guarantee no more than POSIX does, so that the simulated disk can fail in the same
+//! ways as a real one: a write is not durable until `sync_data` returns, and a directory entry is
+//! not durable until `sync_dir` returns.
 
 mod memory;
 mod real;
@@ -15,26 +15,25 @@ use std::path::Path;
 pub use memory::{Fault, MemoryDisk};
 pub use real::RealDisk;
 
-/// Read and written at once.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// How [`Disk::open`] treats a file that exists or does not.
+/// Access and creation mode for [`Disk::open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// An existing file, to be read only.
+    /// Opens an existing file read-only.
     Read,
-    /// An existing file, to be read and written.
+    /// Opens an existing file for reading and writing.
     ReadWrite,
-    /// A file that must not exist yet, to be read and written.
+    /// Creates a file for reading and writing. Fails if it exists.
     CreateNew,
-    /// A file that is emptied if it exists, to be read and written.
+    /// Creates or truncates a file, for reading and writing.
     Truncate,
-    /// The same, and a file that is created is for the owner's eyes only.
+    /// Like `Truncate`, but a new file gets mode 0600.
     TruncatePrivate,
 }
 
-/// A file system, or as much of one as a node needs.
-#[expect(clippy::missing_errors_doc, reason = "every error is the operating system's own")]
+/// The file system operations that a node needs.
+#[expect(clippy::missing_errors_doc, reason = "all errors come from the operating system")]
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates `dir` and its parents; their names are durable on return.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
@@ -69,7 +68,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
 }
 
 /// An open file. All offsets and lengths are bytes.
-#[expect(clippy::missing_errors_doc, reason = "every error is the operating system's own")]
+#[expect(clippy::missing_errors_doc, reason = "all errors come from the operating system")]
 pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Writes all of `bytes` at `offset`, growing the file if needed. After an
     /// error any prefix may have been written.
@@ -78,38 +77,36 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Fills `buffer` from `offset`; `UnexpectedEof` if the file is shorter.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// The file's length.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether the file holds no byte.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Makes the bytes (and the length that finds them) durable: `fdatasync`.
+    /// Makes the file's contents and length durable (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
 
-    /// What a write has to reckon with just now.
+    /// Estimates whether a write would block now.
     fn strain(&self) -> Strain {
         Strain::None
     }
 }
 
-/// How likely it is that a write waits for the disk, although the operating system only copies it.
+/// How likely a buffered write is to block on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Strain {
-    /// Nothing speaks for it.
+    /// There is no sign of contention.
     None,
-    /// Something is being synced.
+    /// A sync is in progress.
     Syncing,
-    /// One has waited a moment ago.
+    /// A recent write has blocked.
     Slow,
 }
 
-/// Keeps a lock of [`Disk::lock`] until it is dropped.
+/// Guard that holds the lock from [`Disk::lock`].
 pub trait DiskLock: Debug + Send + Sync {}
 
 /// Writes a whole file so that after a crash there is either the old content
@@ -118,13 +115,13 @@ pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Re
     replace(disk, path, bytes, OpenMode::Truncate)
 }
 
-/// [`replace_file`] for a file that holds a secret.
+/// Atomically replaces a file that holds a secret, with mode 0600. Durable on return.
 ///
 /// # Errors
-/// The operating system's; the old content may or may not be there still.
+/// Returns the I/O error. The file then has either the old or the new content.
 pub fn replace_private_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
-    // A file that is there already keeps whatever permissions it has.
+    // An existing file would keep its permissions.
     if disk.exists(&temporary)? {
         disk.remove_file(&temporary)?;
     }
@@ -143,7 +140,7 @@ fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8], mode: OpenMode) -> io::Re
 /// Reads a whole file.
 ///
 /// # Errors
-/// The operating system's; `NotFound` if there is no such file.
+/// Returns the I/O error, which is `NotFound` for a missing file.
 pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open(path, OpenMode::Read)?;
     let mut bytes = vec![0; file.len()? as usize];
@@ -151,11 +148,11 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Hands bytes of a file to the operating system once more, before a sync that is to vouch for them.
+/// Rewrites a range of a file with its own contents, so that the next sync really persists it.
 ///
-/// When a sync fails, what it was for stays in the page cache as if it had been written. The next
-/// process reads it there, the next sync finds nothing to do, and the next power cut takes it away
-/// (Rebello and others, "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
+/// After a failed sync, the affected pages stay in the page cache and are marked clean. The next
+/// process can read them and a later sync skips them, but a power failure loses them (Rebello et
+/// al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
 pub(crate) fn write_again(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     let mut at = range.start;
     while at < range.end {

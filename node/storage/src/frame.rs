@@ -1,4 +1,4 @@
-//! The envelope that log records and metadata share.
+//! The checksummed frame format shared by log records and metadata records.
 //!
 //! ```text
 //! offset size
@@ -8,10 +8,9 @@
 //!  8     ..  body
 //! ```
 //!
-//! Because the checksum covers where the frame stands, a frame is valid in one
-//! place only: a block that the device wrote to the wrong place is noticed, and
-//! a client that stores a copy of a log file as a value cannot make recovery
-//! take the inside of a torn record for a record.
+//! The checksum covers the frame's position, so a frame is valid in only one place. This detects
+//! misdirected writes. It also keeps recovery from mistaking the inside of a torn record for a
+//! record, even if a client has stored a copy of a log file as a value.
 
 use std::io;
 
@@ -20,10 +19,10 @@ use crate::disk::DiskFile;
 /// Bytes before the body.
 pub(crate) const HEAD_BYTES: usize = 8;
 
-/// Read from a file at once while scanning.
+/// Size of one read while scanning.
 const CHUNK_BYTES: usize = 128 * 1024;
 
-/// Where a frame stands: the number of the file and the offset in it.
+/// The position of a frame: its file's number and its offset in that file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub file: u64,
@@ -45,23 +44,23 @@ pub(crate) fn finish(buffer: &mut [u8], start: usize, place: Place) {
     head[4..].copy_from_slice(&checksum(place, len, body).to_le_bytes());
 }
 
-/// The length field of a frame with a body of so many bytes.
+/// Encodes the length field for a body of `body` bytes.
 pub(crate) fn length(body: usize) -> [u8; 4] {
     u32::try_from(body).expect("the caller bounds a body to u32").to_le_bytes()
 }
 
-/// The checksum of a frame that is written a piece at a time.
+/// Incremental checksum of a frame that is written in chunks.
 pub(crate) struct Sum(u32);
 
 impl Sum {
-    /// Begins with the first bytes of the frame: its head, of which the length is filled in, and
-    /// perhaps some of its body.
+    /// Starts with the first bytes of the frame: the head with its length filled in, and optionally
+    /// part of the body.
     pub fn begin(place: Place, frame: &[u8]) -> Sum {
         let (head, body) = frame.split_at(HEAD_BYTES);
         Sum(checksum(place, head[..4].try_into().expect("four bytes"), body))
     }
 
-    /// Goes on with more of the body.
+    /// Adds more of the body.
     pub fn add(&mut self, piece: &[u8]) {
         self.0 = crc32c::crc32c_append(self.0, piece);
     }
@@ -85,14 +84,14 @@ fn head(bytes: &[u8]) -> (usize, u32) {
     (word(0) as usize, word(4))
 }
 
-/// What a [`Reader`] found.
+/// Result of [`Reader::next`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step<'a> {
     /// A valid frame that starts at `offset`.
     Frame { offset: u64, body: &'a [u8] },
     /// The end of the file, right after a frame.
     End,
-    /// Something else; the reader stays in front of it.
+    /// Invalid bytes, with the reason. The reader does not advance.
     Bad(&'static str),
 }
 
@@ -103,7 +102,7 @@ pub(crate) struct Reader<'a> {
     offset: u64,
     end: u64,
     buffer: Vec<u8>,
-    /// Where in the buffer the byte at `offset` is.
+    /// Position in `buffer` of the byte at `offset`.
     start: usize,
 }
 
@@ -121,7 +120,7 @@ impl<'a> Reader<'a> {
     /// The next frame.
     ///
     /// # Errors
-    /// Whatever reading the file returned.
+    /// Returns the I/O error if the read fails.
     pub fn next(&mut self) -> io::Result<Step<'_>> {
         let left = self.end - self.offset;
         if left == 0 {
@@ -165,13 +164,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether any valid frame starts in `from..end`, at whatever byte: then what
-/// stands before it is damage, not the torn end of the last write. `plausible`
-/// looks at the frame's offset and body before the checksum is computed, which
-/// keeps the search linear over arbitrary bytes.
+/// Whether a valid frame starts at any byte in `from..end`. If so, invalid bytes before it are
+/// corruption rather than a torn tail. `plausible` filters candidates by offset and body before the
+/// checksum is computed, which keeps the search linear for arbitrary bytes.
 ///
 /// # Errors
-/// Whatever reading the file returned.
+/// Returns the I/O error if the read fails.
 pub(crate) fn any_valid(
     file: &dyn DiskFile,
     number: u64,

@@ -1,9 +1,8 @@
-//! Who this node is, and that nobody else is it at the same time.
+//! The node id and the lock on the data directory.
 //!
-//! A node's identity is 40 hexadecimal digits in `<dir>/node.id`, drawn by the
-//! caller when the directory is new, and changes only when the node begins a new
-//! life as nobody that anybody has known. `<dir>/lock` is locked for as long as
-//! the directory is open, so that a second process cannot start on it.
+//! The node id is 40 hexadecimal digits in `<dir>/node.id`. The caller generates it when the
+//! directory is new, and it changes only when the node restarts as a new node. `<dir>/lock` is
+//! locked while the directory is open, so that a second process cannot use it.
 
 use std::cell::RefCell;
 use std::fmt::Write as _;
@@ -17,21 +16,19 @@ use crate::watermark::GroupWatermark;
 const ID_FILE: &str = "node.id";
 const LOCK_FILE: &str = "lock";
 
-/// Things that only a node that has an identity makes, the metadata first.
+/// Files and directories that only a node with an id creates. `meta` must come first.
 const CONTENT: [&str; 6] =
     ["meta", "aof", "snapshots", "formation", GroupWatermark::SHARD, GroupWatermark::TOPOLOGY];
 
 /// Why a data directory was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("{path}: cannot {action}: {source}; check the directory's permissions and device", path = path.display())]
     Io {
-        /// What was attempted, as a verb phrase.
+        /// The failed operation, as a verb phrase.
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The operating system's answer.
         source: io::Error,
     },
     /// Another process runs on this directory.
@@ -40,16 +37,16 @@ pub enum IdentityError {
         /// The lock file.
         path: PathBuf,
     },
-    /// The identity file is not one.
+    /// `node.id` does not contain a valid id.
     #[error("{path}: not a node id of 40 hexadecimal digits; restore it from a backup or choose an empty directory", path = path.display())]
     Corrupt {
         /// The identity file.
         path: PathBuf,
     },
-    /// There is data, but no identity.
+    /// The directory has data but no `node.id`.
     #[error("{path}: there is data but no {ID_FILE} beside it; restore {ID_FILE} from a backup or choose an empty directory", path = path.display())]
     Foreign {
-        /// The data.
+        /// The first data file or directory found.
         path: PathBuf,
     },
 }
@@ -64,11 +61,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks `dir` and reads its identity. A directory that does not exist, or
-    /// that holds nothing of a node, becomes the directory of the node `new_id`.
+    /// Locks `dir` and reads the node id. A missing directory, or one without node data, is
+    /// initialized with `new_id`.
     ///
     /// # Errors
-    /// One line that names the file and says what to do; see [`IdentityError`].
+    /// See [`IdentityError`]. The message names the file and the remedy.
     pub fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -97,11 +94,10 @@ impl DataDir {
         self.node_id.borrow().clone()
     }
 
-    /// Makes the directory that of the node `new_id`. What lies in it is none of that node's: the
-    /// caller has removed it.
+    /// Replaces the node id with `new_id`. The caller must have removed the old node's data.
     ///
     /// # Errors
-    /// The file could not be written, and has the old identity or the new one.
+    /// Returns an error if the write fails. The file then holds either the old or the new id.
     pub fn rename_node(&self, disk: &dyn Disk, new_id: [u8; 20]) -> Result<(), IdentityError> {
         let id = create_id(disk, &self.path.join(ID_FILE), new_id)?;
         self.node_id.replace(id);
@@ -147,27 +143,25 @@ impl DataDir {
         [GroupWatermark::SHARD, GroupWatermark::TOPOLOGY].map(|name| self.path.join(name))
     }
 
-    /// Whether the identity was created by this opening.
+    /// Whether [`DataDir::open`] created the node id.
     pub fn is_new(&self) -> bool {
         self.is_new
     }
 
-    /// The directory itself.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the shard's log is.
+    /// The directory of the shard's log.
     pub fn aof(&self) -> PathBuf {
         self.path.join("aof")
     }
 
-    /// Where the metadata is.
+    /// The directory of the metadata store.
     pub fn meta(&self) -> PathBuf {
         self.path.join("meta")
     }
 
-    /// Where the snapshots are.
     pub fn snapshots(&self) -> PathBuf {
         self.path.join("snapshots")
     }
@@ -186,7 +180,7 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<String, IdentityError> {
 fn create_id(disk: &dyn Disk, path: &Path, new_id: [u8; 20]) -> Result<String, IdentityError> {
     let mut id = String::with_capacity(41);
     for byte in new_id {
-        write!(id, "{byte:02x}").expect("a String takes all that fits in memory");
+        write!(id, "{byte:02x}").expect("writing to a String cannot fail");
     }
     replace_file(disk, path, format!("{id}\n").as_bytes())
         .map_err(io_error("create the file", path))?;

@@ -1,14 +1,13 @@
-//! What an operator wants to look back on and nobody needs in order to be
-//! correct, in a sled database of its own.
+//! Stores a node's event history and metric samples in a sled database. Correctness never depends
+//! on it.
 //!
-//! Records are bytes with a time, in a few series of bounded length. What they
-//! say is up to the caller: see the server's journal.
+//! Records are timestamped byte strings in a few series of bounded length. The caller defines their
+//! encoding.
 //!
-//! sled ends its writes with less than a sync and panics on some of what a power
-//! cut leaves, so nothing else is kept in it, and whoever uses this does so
-//! within [`contained`](crate::contained). A database that cannot be read is set
-//! aside: the journal goes on in `<dir>/<n + 1>/`, and of those with lower
-//! numbers the last is kept for whoever wants to have a look.
+//! sled does not fully sync its writes and panics on some files left by a power failure. Nothing
+//! else is therefore stored in it, and callers must use it inside [`contained`](crate::contained).
+//! An unreadable database is set aside: the store continues in `<dir>/<n + 1>/`, and the previous
+//! database is kept for inspection.
 
 use std::fs;
 use std::io;
@@ -16,39 +15,34 @@ use std::path::{Path, PathBuf};
 
 /// sled's default is a gigabyte.
 const CACHE_BYTES: u64 = 1024 * 1024;
-/// How often sled writes and cleans by itself. Whoever wants a record to be
-/// there sooner says [`Journal::flush`].
+/// Interval of sled's background flush. [`EventStore::flush`] writes records sooner.
 const FLUSH_EVERY_MS: u64 = 10_000;
 
-/// Why the journal cannot be kept.
+/// An error of the event store.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// The directory.
         path: PathBuf,
-        /// The operating system's answer.
         source: io::Error,
     },
-    /// The database is damaged, or sled cannot go on.
+    /// The database is corrupt, or sled has failed.
     #[error("{path}: {source}", path = path.display())]
     Database {
-        /// The directory.
         path: PathBuf,
-        /// What sled says.
         source: sled::Error,
     },
 }
 
-/// A journal that is open.
+/// An open event database.
 #[derive(Debug)]
 pub struct Journal {
     database: sled::Db,
     path: PathBuf,
 }
 
-/// Records of one kind, in the order of their times.
+/// Records of one kind, ordered by time.
 #[derive(Debug)]
 pub struct Series {
     tree: sled::Tree,
@@ -57,17 +51,16 @@ pub struct Series {
     count_max: usize,
 }
 
-/// When something was recorded, and which of the records of that millisecond it
-/// is.
+/// The key of a record: its timestamp and a sequence number within that millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordId {
     /// Milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// From 0.
+    /// Starts at 0 in each millisecond.
     pub number: u32,
 }
 
-/// Records and what they are called.
+/// Records with their ids.
 pub type Records = Vec<(RecordId, Vec<u8>)>;
 
 impl RecordId {
@@ -86,14 +79,13 @@ impl RecordId {
 }
 
 impl Journal {
-    /// Opens the journal in `dir`, or begins the first.
+    /// Opens the newest database in `dir`, or creates the first.
     ///
     /// # Errors
-    /// [`JournalError::Database`] if it is damaged; then there is
-    /// [`Journal::set_aside`].
+    /// [`EventStoreError::Database`] if it is corrupt; see [`EventStore::set_aside`].
     ///
     /// # Panics
-    /// If sled does, which is damage too.
+    /// Panics if sled does, which also indicates corruption.
     pub fn open(dir: &Path) -> Result<Journal, JournalError> {
         let path = newest(dir).map_err(io_error(dir))?;
         let config = sled::Config::new().path(&path).cache_capacity(CACHE_BYTES);
@@ -103,11 +95,11 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Has the next [`Journal::open`] begin anew. Returns where the journal was
-    /// until now.
+    /// Makes the next [`EventStore::open`] create a new database, and deletes all but the current
+    /// one. Returns the current one's path.
     ///
     /// # Errors
-    /// [`JournalError::Io`]
+    /// [`EventStoreError::Io`] if a directory cannot be created or removed.
     pub fn set_aside(dir: &Path) -> Result<PathBuf, JournalError> {
         let old = newest(dir).map_err(io_error(dir))?;
         let number = number_of(&old);
@@ -120,7 +112,7 @@ impl Journal {
         Ok(old)
     }
 
-    /// Damage shows when a page is read: better now than when somebody asks.
+    /// Reads every record, so that corruption is detected at startup rather than by a later query.
     fn read_through(&self) -> sled::Result<()> {
         for name in self.database.tree_names() {
             self.database.open_tree(name)?.iter().try_for_each(|pair| pair.map(drop))?;
@@ -128,31 +120,30 @@ impl Journal {
         Ok(())
     }
 
-    /// The series of that name, which forgets its oldest records when it has
-    /// more than `count_max`.
+    /// Opens the series `name`, which drops its oldest records beyond `count_max`.
     ///
     /// # Errors
-    /// [`JournalError::Database`], as for everything below.
+    /// [`EventStoreError::Database`] if sled fails.
     pub fn series(&self, name: &str, count_max: usize) -> Result<Series, JournalError> {
         let tree = self.database.open_tree(name).map_err(database_error(&self.path))?;
         Ok(Series { count: tree.len(), tree, path: self.path.clone(), count_max })
     }
 
-    /// Hands what was recorded to the operating system.
+    /// Writes buffered records to the operating system.
     ///
     /// # Errors
-    /// As [`Journal::series`].
+    /// As [`EventStore::series`].
     pub fn flush(&self) -> Result<(), JournalError> {
         self.database.flush().map(drop).map_err(database_error(&self.path))
     }
 }
 
 impl Series {
-    /// Records something; the result is what it is called. The caller sees that
-    /// records are short, since only their number is bounded here.
+    /// Appends a record and returns its id. Only the number of records is bounded, so the caller
+    /// must keep them short.
     ///
     /// # Errors
-    /// As [`Journal::series`].
+    /// As [`EventStore::series`].
     pub fn push(&mut self, at_ms: u64, record: &[u8]) -> Result<RecordId, JournalError> {
         self.insert(at_ms, record).map_err(database_error(&self.path))
     }
@@ -175,7 +166,7 @@ impl Series {
     /// first.
     ///
     /// # Errors
-    /// As [`Journal::series`].
+    /// As [`EventStore::series`].
     pub fn newest(&self, since_ms: u64, count: usize) -> Result<Records, JournalError> {
         let from = RecordId { at_ms: since_ms, number: 0 }.to_key();
         let newest = self.tree.range(from..).rev().take(count);
@@ -190,10 +181,10 @@ impl Series {
         Ok(records)
     }
 
-    /// Forgets records of which `keep` says so, asked from the oldest on.
+    /// Deletes the records for which `keep` returns false, visiting the oldest first.
     ///
     /// # Errors
-    /// As [`Journal::series`].
+    /// As [`EventStore::series`].
     pub fn retain(&mut self, mut keep: impl FnMut(RecordId) -> bool) -> Result<(), JournalError> {
         for key in self.tree.iter().keys() {
             let key = key.map_err(database_error(&self.path))?;
@@ -214,7 +205,7 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> JournalError {
     move |source| JournalError::Io { path: path.to_owned(), source }
 }
 
-/// The number that a database has for a name; 0 for anything else.
+/// Parses the name of a database directory as a number. Returns 0 for any other name.
 fn number_of(path: &Path) -> u64 {
     let name = path.file_name().and_then(|name| name.to_str());
     name.and_then(|name| name.parse().ok()).unwrap_or(0)
@@ -226,7 +217,7 @@ fn databases(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths.into_iter().filter(|path| number_of(path) > 0).collect())
 }
 
-/// Where the journal is, or will be.
+/// Returns the path of the newest database, or of the first one if none exists yet.
 fn newest(dir: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(dir)?;
     let newest = databases(dir)?.into_iter().max_by_key(|path| number_of(path));

@@ -1,36 +1,49 @@
-//! Everything a node keeps on disk, and the only crate that opens a file.
+//! A node's on-disk storage: the Raft log, snapshots, metadata and the event history.
 //!
 //! A data directory holds:
 //!
 //! ```text
 //! <dir>/lock                  held by the running process            identity
-//! <dir>/node.id               who this node is, 40 hex digits        identity
+//! <dir>/node.id               the node id, 40 hex digits             identity
 //! <dir>/meta/                 votes, memberships, the topology       meta
 //! <dir>/aof/                  the shard's Raft log                   log
 //! <dir>/snapshots/            state at one log index                 snapshots
-//! <dir>/journal/              what an operator looks back on         journal
-//! <dir>/formation             the plan of the node's cluster         the server's
+//! <dir>/journal/              event history and metric samples       event_store
+//! <dir>/formation             the cluster's bootstrap plan           (written by the server)
 //! ```
 //!
-//! An archive of the log lies elsewhere: see [`log::Archive`].
+//! The log archive is stored elsewhere; see [`log::Archive`].
 //!
-//! All of it but the journal, which nothing depends on, goes through the
-//! [`Disk`] trait: [`RealDisk`] in production, and under simulation
-//! [`MemoryDisk`], which forgets what was not synced when it crashes. Nothing
-//! here knows a command, a socket or an async runtime; threads only wait for the
-//! disk, and there are none under simulation.
+//! All I/O except that of the event store, on which correctness does not depend, goes through the
+//! [`Disk`] trait. Production uses [`RealDisk`]. The simulation uses [`MemoryDisk`], which loses
+//! unsynced writes in a crash. This crate knows nothing about commands, sockets or async runtimes.
+//! Its threads only wait for the disk, and the simulation starts none.
 //!
-//! The rules that every file obeys:
+//! All files follow these rules:
 //!
-//! - What may still be needed is never rewritten in place. Files grow at their
-//!   end, or are replaced whole: temporary name, sync, rename, sync of the
-//!   directory. A file that is needed no more may become another, once a name
-//!   that says so is durable.
-//! - Every byte that is read back was covered by a checksum.
-//! - A tail torn by a crash is cut; any other damage is refused with an error
-//!   that names the file, because only a person or a peer can repair it.
-//! - After a failed write or sync the file is not trusted again until it has
-//!   been reopened: the kernel may have dropped the pages it could not write.
+//! - Live data is never overwritten in place. A file is appended to, or replaced atomically: write
+//!   a temporary file, sync, rename, sync the directory. An obsolete file may be recycled once its
+//!   rename is durable.
+//! - Every byte that is read back is covered by a checksum.
+//! - A tail torn by a crash is truncated. Any other corruption is an error that names the file,
+//!   because only an operator or a peer can repair it.
+//! - After a failed write or sync, a file is not used until it has been reopened, because the
+//!   kernel may have dropped the dirty pages.
+//!
+//! # Example
+//!
+//! ```
+//! use std::path::Path;
+//! use quoris_storage::{DiskMeta, MemoryDisk, Meta};
+//!
+//! let disk = MemoryDisk::new();
+//! let meta = DiskMeta::open(disk.mount(), Path::new("/meta")).unwrap();
+//! meta.put_durable(b"vote", b"7").unwrap();
+//!
+//! disk.crash(1);
+//! let meta = DiskMeta::open(disk.mount(), Path::new("/meta")).unwrap();
+//! assert_eq!(meta.get(b"vote").unwrap(), Some(b"7".to_vec()));
+//! ```
 
 mod contain;
 pub mod disk;

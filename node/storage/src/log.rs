@@ -1,7 +1,8 @@
-//! The Raft log of a shard, as files that a person can read.
+//! The Raft log of a shard (its AOF), stored in segment files with readable RESP payloads.
 //!
-//! A log is a directory of segments, `aof/<first index>-<life>.aof`, the index with 20 digits and
-//! the life with 10 or more. Each is a header and then records. Integers are little-endian.
+//! A log is a directory of segments named `aof/<first index>-<sequence>.aof`, with 20 digits for
+//! the index and at least 10 for the sequence number. A segment is a header followed by records.
+//! Integers are little-endian.
 //!
 //! ```text
 //! header                                   record
@@ -9,57 +10,56 @@
 //!  0     8   "QUORAOF\n"                    0     4   length of all after byte 8
 //!  8     4   format version, 2              4     4   CRC32C, see below
 //! 12     8   first index, as in the name    8     1   kind
-//! 20     8   life, as in the name           9     8   term
-//! 28     8   life of the segment before,   17     8   index
+//! 20     8   sequence, as in the name       9     8   term
+//! 28     8   previous segment's sequence,  17     8   index
 //!            0 if that was purged, 2^64-1  25     8   stamp: now, ms since 1970
 //!            if there was none             33     8   stamp: seed
-//! 36     8   final length of that one      41     4   stamp: engine version
-//! 44     4   flags: 1 relaxed, 2 recycled  45     4   how many bytes before the record
-//! 48     4   CRC32C of bytes 0..48                    no finished sync covered when it
-//!                                                     was written, at most 2^32-1
+//! 36     8   its final length              41     4   stamp: engine version
+//! 44     4   flags: 1 relaxed, 2 recycled  45     4   unsynced bytes before the record
+//! 48     4   CRC32C of bytes 0..48                    when it was written, at most
+//!                                                     2^32-1
 //!                                          49     ..  payload: commands as RESP
 //! ```
 //!
-//! A record's CRC32C covers, in this order: the life of its segment (8 bytes), its offset in the
-//! segment (8 bytes), its length field, and everything after byte 8.
+//! A record's CRC32C covers, in this order: its segment's sequence number (8 bytes), its offset in
+//! the segment (8 bytes), its length field, and everything after byte 8.
 //!
-//! Kinds: 1 blank, 2 batch, 3 membership; 4 truncate: `index` and all after it are void. The
-//! numbers are never reused; 5 was the purge mark of format 1, which has a file of its own now,
-//! `purged` (module `mark`).
+//! The kinds are 1 blank, 2 batch, 3 membership and 4 truncate, which discards `index` and all
+//! later records. Kind numbers are never reused: 5 was the purge mark of format 1, which is now
+//! stored in the file `purged` (module `mark`).
 //!
-//! # A log is not rewritten, but its files are
+//! # Truncation, purging and segment recycling
 //!
-//! Truncating appends a truncate record; segments that hold nothing else alive are removed, newest
-//! first, once that record is durable. Purging makes the purge mark durable, and then renames the
-//! segments that it covers to `….spare`. A later segment takes such a file and writes over what it
-//! finds: the pages are in memory and the blocks on the disk already, which makes an append about
-//! half as expensive as one to a new file. A segment may so be followed by bytes of an earlier life
-//! of its file. They fail their checksum, for that covers the number of the life: each segment gets
-//! a higher one than any file there is, and no file that a restart finds becomes spare, because the
-//! header that would tell its newest life may be lost.
+//! Records are never modified. Truncation appends a truncate record. Once that is durable, segments
+//! without live records are removed, newest first. Purging makes the purge mark durable and then
+//! renames the covered segments to `*.spare`. A later segment overwrites such a file. Its pages are
+//! already cached and its blocks allocated, which makes an append about half as expensive as one to
+//! a new file. A recycled segment may therefore be followed by stale records. They fail their
+//! checksum, which covers the sequence number: every segment gets a higher number than any existing
+//! file. Files found at startup are never recycled, because the header with their latest sequence
+//! number may have been lost.
 //!
-//! # What waits for the disk
+//! # Syncs
 //!
-//! A segment is synced before the next one is created, and the next one's header notes its final
-//! length, so that a lost end or a missing file is noticed. While [`Log::set_relaxed`] holds, nothing
-//! is synced but the purge mark and truncations; the segments of that time say so in their headers.
+//! A segment is synced before the next one is created, and the next header records its final
+//! length, so a lost tail or a missing file is detected. In relaxed mode ([`Log::set_relaxed`])
+//! only the purge mark and truncations are synced, and the segment headers are flagged accordingly.
 //!
-//! # After a crash
+//! # Crash recovery
 //!
 //! [`Log::open`] reads every record that is not purged. Only the last segment can have been in use
-//! when the power went, so only its end can be torn. Pages of a file that is written over reach the
-//! disk in any order, so that valid records may follow a torn one; but each says how far the log
-//! had been synced when it was written. The log ends at the first bad record if none behind it
-//! says that this one was synced. Everything else that fails a check is damage to something that
-//! may have been acknowledged, and the log refuses to open: the node has to be rebuilt from its
-//! peers rather than come back having forgotten. In relaxed segments at the end of the log the
-//! same holds for each of them, for a power cut can tear any.
+//! at a power failure, so only its tail can be torn. The pages of a recycled file reach the disk in
+//! any order, so valid records may follow a torn one, but each record states how far the log had
+//! been synced when it was written. The log ends at the first invalid record, unless a later record
+//! proves that it had been synced. Any other failed check is corruption of data that may have been
+//! acknowledged, and the log refuses to open: the node must be rebuilt from its peers rather than
+//! restart with entries missing. Relaxed segments at the end of the log are all treated like the
+//! last one, because a power failure can tear any of them.
 //!
-//! # What is not here
+//! # Blocking
 //!
-//! Nothing in this module waits for the disk on the path of an append: writes go to the page
-//! cache, and a [`SyncTicket`] carries the wait elsewhere. It carries the writing of large records
-//! as well (module `late`).
+//! An append does not wait for the disk. It writes to the page cache, and a [`SyncTicket`] performs
+//! the sync elsewhere. The ticket also writes large records (module `deferred_write`).
 
 mod archive;
 mod cache;
@@ -106,18 +106,19 @@ use crate::watermark::{Generation, GroupWatermark, Position};
 /// The write buffer shrinks back to this after a larger append.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
 
-/// Sizes of a [`Log`].
+/// Size limits of a [`Log`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// A segment this long is followed by a new one, bytes. While syncs lag far
-    /// behind a segment may grow to eight times as much, or eight of its largest record.
+    /// A new segment is started at this size. While syncs lag far behind, a segment may grow to
+    /// eight times this size or eight times its largest record.
     pub segment_bytes: u64,
-    /// Purged segments are kept for use as new ones up to this many bytes.
+    /// Maximum total size of the purged segments that are kept for recycling.
     pub spare_bytes: u64,
-    /// Memory for the most recent records, bytes. The oldest of them may exceed it, so that one
-    /// larger than that is there for those who are about to ask for it.
+    /// Size of the cache of recent records. The oldest cached record may exceed it, so that a
+    /// record larger than the cache is still available for replication and apply.
     pub cache_bytes: usize,
-    /// A record with a payload of so many bytes is written by the next ticket.
+    /// A record with a payload of at least this size is written by the next ticket instead of by
+    /// the append.
     pub late_bytes: usize,
 }
 
@@ -140,7 +141,7 @@ pub struct Log {
     options: LogOptions,
     /// In the order of their first index; the last is being appended to.
     segments: Vec<Segment>,
-    /// Used in the order in which they became spare, so that none grows cold.
+    /// Recycled in FIFO order, so that none drops out of the page cache.
     spares: VecDeque<Spare>,
     surplus: Surplus,
     life_next: u64,
@@ -153,18 +154,18 @@ pub struct Log {
     /// Bytes of the largest record in the newest segment.
     largest: u64,
     buffer: Vec<u8>,
-    /// Bytes appended since opening; what tickets count in.
+    /// Bytes appended since opening. Ticket positions refer to this count.
     written: u64,
-    /// The last truncation's position in that count.
+    /// Value of `written` after the last truncation.
     truncated: u64,
     sync: Arc<SyncState>,
     generation: Generation,
-    /// What [`Log::term_starts`] knew about entries that have been purged since opening.
+    /// The term starts of entries that have been purged since opening; see [`Log::term_starts`].
     purged_term_starts: Vec<Position>,
     was_torn: bool,
 }
 
-/// Another log may be opened there at once.
+/// Stops pending purges, so that the directory can be reopened immediately.
 impl Drop for Log {
     fn drop(&mut self) {
         self.mark.close();
@@ -172,9 +173,9 @@ impl Drop for Log {
 }
 
 impl Log {
-    /// Opens the log in `dir`, creating the directory if needed; cuts a torn
-    /// tail and finishes what a crash interrupted. All that is there is durable
-    /// on return, or, if its last segment is relaxed, once a ticket has run.
+    /// Opens the log in `dir`, creating the directory if needed. Truncates a torn tail and
+    /// completes operations that a crash interrupted. The whole log is durable on return or, if its
+    /// last segment is relaxed, once a ticket has run.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Segment`] or [`LogError::Foreign`]
@@ -239,8 +240,8 @@ impl Log {
         self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))
     }
 
-    /// Removes the log in `dir`, durably; what a crash leaves of it is its
-    /// beginning. For a node that is to be rebuilt; the log must not be open.
+    /// Durably deletes the log in `dir`, for a node that is to be rebuilt. A crash in between
+    /// leaves a prefix of the log. The log must not be open.
     ///
     /// # Errors
     /// [`LogError::Foreign`] before anything is removed, [`LogError::Io`].
@@ -257,9 +258,10 @@ impl Log {
         disk.sync_dir(dir).map_err(LogError::io("sync the directory", dir))
     }
 
-    /// While `relaxed`, nobody waits for the disk: a power cut may cost the end of the log, as much
-    /// of it as no ticket has made durable. A log is opened without it. A change begins another
-    /// segment; on the way back not before tickets have made nearly everything durable.
+    /// Switches relaxed mode, which is off after opening. In relaxed mode segments are not synced
+    /// when they are rolled, so a power failure may lose everything that no ticket has synced. A
+    /// change starts a new segment; when leaving relaxed mode, only once nearly everything has been
+    /// synced.
     pub fn set_relaxed(&mut self, relaxed: bool) {
         self.relaxed = relaxed;
         if let Some(watermark) = self.sync.watermark.get() {
@@ -313,13 +315,13 @@ impl Log {
         self.bytes_after(self.purged.map(|(index, _)| index))
     }
 
-    /// Appends `records` with one write to the operating system, but for large ones. They can be
-    /// read at once, and are durable when a later [`Log::sync_ticket`] has run.
+    /// Appends `records` with a single write, except for deferred records. They are readable
+    /// immediately, and durable once a later [`Log::sync_ticket`] has run.
     ///
     /// # Errors
-    /// [`LogError::OutOfOrder`] and [`LogError::TooLarge`] before anything is
-    /// written; after [`LogError::Io`] the log refuses everything but reads
-    /// with [`LogError::Failed`] until it is opened again.
+    /// [`LogError::OutOfOrder`] and [`LogError::TooLarge`] are returned before anything is written.
+    /// After [`LogError::Io`], all operations except reads fail with [`LogError::Failed`] until the
+    /// log is reopened.
     pub fn append(&mut self, records: &[Record]) -> Result<(), LogError> {
         let Some(first) = records.first() else { return Ok(()) };
         self.check_usable()?;
@@ -356,12 +358,11 @@ impl Log {
         Ok(())
     }
 
-    /// Voids every record after `last_kept` (all of them for `None`). Takes
-    /// effect at once; durable with the next ticket.
+    /// Discards every record after `last_kept`, or all records for `None`. Takes effect immediately
+    /// and is durable with the next ticket.
     ///
     /// # Errors
-    /// [`LogError::OutOfOrder`] if that would void purged records, else as
-    /// [`Log::append`].
+    /// [`LogError::OutOfOrder`] if that would discard purged records. Otherwise as [`Log::append`].
     pub fn truncate_after(&mut self, last_kept: impl Into<Option<u64>>) -> Result<(), LogError> {
         let void = last_kept.into().map_or(0, |index| index + 1);
         if self.last.is_none_or(|(last, _)| last < void) {
@@ -389,10 +390,10 @@ impl Log {
         self.remove_after(keeper)
     }
 
-    /// Declares everything up to `index` covered by a durable snapshot, which
-    /// may reach beyond the last record, and takes the files of segments that
-    /// hold nothing else for spare. That is durable on return; what was appended
-    /// need not be. See [`Log::take_surplus`] for the files there are enough of.
+    /// Purges the log through `index`, which a durable snapshot must cover and which may be beyond
+    /// the last record. Fully purged segments become spare files. The purge is durable on return,
+    /// but earlier appends need not be. See [`Log::take_obsolete`] for files beyond the spare
+    /// limit.
     ///
     /// # Errors
     /// As [`Log::append`].
@@ -402,8 +403,9 @@ impl Log {
         self.end_purge(purged)
     }
 
-    /// The same in three parts, of which the second waits for the disk and needs no log: here the
-    /// records are forgotten, [`Purge::run`] makes that durable, and [`Log::end_purge`] has the files.
+    /// The first of three phases of [`Log::purge_to`], which forgets the records. [`Purge::run`]
+    /// then makes the purge durable without access to the log, and [`Log::end_purge`] recycles the
+    /// files. Returns `None` if `index` is already purged.
     ///
     /// # Errors
     /// As [`Log::append`].
@@ -413,7 +415,8 @@ impl Log {
         }
         self.check_usable()?;
         if self.truncated > self.sync.position() {
-            // Else what was truncated might come back behind a mark that knows better.
+            // Otherwise truncated records could reappear after a crash and contradict the purge
+            // mark.
             self.sync_ticket().run().map_err(LogError::io("sync the segment", &self.dir))?;
         }
         let is_all = self.last.is_none_or(|(last, _)| last <= index);
@@ -441,20 +444,21 @@ impl Log {
         }))
     }
 
-    /// The files that purging has left over, to be removed where nobody waits.
+    /// Takes the purged files that are not recycled. The caller should remove them off the node
+    /// thread.
     pub fn take_surplus(&mut self) -> Surplus {
         std::mem::take(&mut self.surplus)
     }
 
-    /// Forgets the oldest of the records up to `index` until no more than `bytes` of records are in
-    /// memory. They can still be read, from the segments.
+    /// Evicts the oldest cached records up to `index` until at most `bytes` are cached. They remain
+    /// readable from the segments.
     pub fn release(&mut self, index: u64, bytes: usize) {
         if let Some(written) = self.sync.written_below().checked_sub(1) {
             self.cache.release(index.min(written), bytes);
         }
     }
 
-    /// Forgets of the records up to `index` what exceeds the memory meant for them.
+    /// Evicts cached records up to `index` until the cache is within its configured size.
     pub fn trim(&mut self, index: u64) {
         self.release(index, self.options.cache_bytes);
     }
@@ -464,13 +468,13 @@ impl Log {
         self.cache.bytes()
     }
 
-    /// A claim check for everything appended so far: durable once it has run.
+    /// Returns a ticket that makes everything appended so far durable when it is run.
     pub fn sync_ticket(&self) -> SyncTicket {
         let file = self.segments.last().map(|newest| newest.file.clone());
         SyncTicket::new(file, self.written, self.sync.clone()).ending_at(self.last, self.generation)
     }
 
-    /// Bytes appended that no finished sync covers.
+    /// Bytes appended that no completed sync covers.
     pub fn unsynced_bytes(&self) -> u64 {
         self.written - self.sync.position()
     }
@@ -514,9 +518,9 @@ impl Log {
         Ok(())
     }
 
-    /// Gives a record its place at the end of the newest segment.
+    /// Reserves space for a record at the end of the newest segment, and queues its write.
     fn write_later(&mut self, record: &Record, unsynced: u64) {
-        let target = self.segments.last_mut().expect("there is one to append to");
+        let target = self.segments.last_mut().expect("the log has a segment to append to");
         let place = Place { file: target.life, offset: target.len };
         target.len += record.disk_bytes();
         self.written += record.disk_bytes();

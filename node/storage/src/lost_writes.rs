@@ -1,5 +1,5 @@
-//! Copies of log entries that a node is about to discard although clients may have been told that
-//! they were written.
+//! Preserves log entries that a node is about to discard although they may have been acknowledged
+//! to clients.
 //!
 //! ```text
 //! <dir>/lost-writes/<name>/aof/          the entries, as log segments

@@ -1,4 +1,4 @@
-//! Small facts that must survive: votes, memberships, the topology's log.
+//! The metadata store, for small durable records: votes, memberships and the topology group's log.
 //!
 //! A [`Meta`] is an ordered map from bytes to bytes. A change is visible at
 //! once and durable after [`Meta::flush`]; changes become durable in the order
@@ -17,45 +17,39 @@ pub use takeover::open_meta;
 /// Why metadata could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum MetaError {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error(
         "{path}: cannot {action}: {source}; check the device and its free space, then restart",
         path = path.display()
     )]
     Io {
-        /// What was attempted, as a verb phrase.
+        /// The failed operation, as a verb phrase.
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The operating system's answer.
         source: io::Error,
     },
-    /// A node has been at work here, and what it must not forget is gone.
+    /// The directory has a node's data, but the metadata file is missing.
     #[error(
         "{path}: missing, although there is a log beside its directory; restore it from a backup, \
          or empty the data directory and let this node be rebuilt by its peers",
         path = path.display()
     )]
     Missing {
-        /// The file.
         path: PathBuf,
     },
-    /// What is there is damaged or not a database of this program.
+    /// The file is corrupt or is not a metadata store.
     #[error(
         "{path}: damaged or not a metadata store ({detail}); restore the data directory from a \
          backup, or empty it and let this node be rebuilt by its peers",
         path = path.display()
     )]
     Corrupt {
-        /// The file or directory.
         path: PathBuf,
-        /// What is wrong with it.
         detail: String,
     },
     /// An earlier write or sync failed, so what is on disk is unknown.
     #[error("{path}: not written because an earlier attempt failed ({detail}); restart the node", path = path.display())]
     Failed {
-        /// The file.
         path: PathBuf,
         /// The earlier failure.
         detail: String,
@@ -88,7 +82,7 @@ pub trait Meta: Send + Sync + 'static {
     /// Sets the value of `key`; durable after the next flush.
     ///
     /// # Errors
-    /// Also [`MetaError::Failed`], as for all methods that write.
+    /// [`MetaError::Io`], or [`MetaError::Failed`] after an earlier write or sync has failed.
     fn put(&self, key: &[u8], value: &[u8]) -> Result<(), MetaError>;
 
     /// Removes `key`, if it exists; durable after the next flush.

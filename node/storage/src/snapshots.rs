@@ -1,13 +1,13 @@
-//! Files that hold a group's whole state at one log position.
+//! Snapshot files, which hold a group's whole state at one log position.
 //!
-//! `snapshots/<index, 20 digits>-<term, 20 digits>.rdb` is an RDB file, which redis-server loads
-//! too; what is ours stands in its first auxiliary field:
+//! `snapshots/<index, 20 digits>-<term, 20 digits>.rdb` is an RDB file that redis-server can also
+//! load. The Raft metadata is stored in its first auxiliary field:
 //!
 //! ```text
 //! offset size
 //!  0     9   "REDIS0010"
 //!  9     1   0xFA, an auxiliary field
-//! 10     ..  its name, "quoris-snapshot", behind its length in a byte
+//! 10     ..  its name, "quoris-snapshot", preceded by a length byte
 //! 26     5   0x80 and the length of its value, big-endian
 //! 31     4   format version, 1; from here on little-endian
 //! 35     8   index of the last log entry in it
@@ -18,12 +18,12 @@
 //! last   8   CRC-64 of all bytes before
 //! ```
 //!
-//! A snapshot is written under a temporary name, synced, renamed, and its directory synced; so a
-//! file with the final name is complete. It is read as a stream, and whoever does that compares the
-//! checksum: opening one looks at its beginning only. One that turns out to be damaged is
-//! [set aside](Snapshots::refuse), and the one before it is next.
+//! A snapshot is written under a temporary name, synced and renamed, and then its directory is
+//! synced, so a file with the final name is complete. Opening a snapshot reads only its header; the
+//! checksum is verified while the state is streamed. A corrupt snapshot is
+//! [quarantined](Snapshots::quarantine), which makes the previous one the latest.
 //!
-//! A snapshot that comes from a peer is the same bytes: [`PartialSnapshot`].
+//! A snapshot received from a peer has the same format; see [`PartialSnapshot`].
 
 mod format;
 mod partial;
@@ -43,51 +43,46 @@ pub use self::preamble::Preamble;
 pub use self::writer::SnapshotWriter;
 use crate::disk::{Disk, DiskFile, OpenMode};
 
-/// Read at once.
+/// Size of one read.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A file's name begins with the index, in so many digits.
+/// Digits of the index at the start of a file name.
 const INDEX_DIGITS: usize = 20;
 
 /// Why a snapshot could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("{path}: cannot {action}: {source}; check the device and its free space", path = path.display())]
     Io {
-        /// What was attempted, as a verb phrase.
+        /// The failed operation, as a verb phrase.
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The operating system's answer.
         source: io::Error,
     },
-    /// The file is damaged, or is not a snapshot of this program.
+    /// The file is corrupt or is not a Quoris snapshot.
     #[error("{path}: not a usable snapshot ({detail})", path = path.display())]
     Corrupt {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         detail: String,
     },
     /// The file holds the state of another group.
     #[error("{path}: a snapshot of group {found}, not of {expected}; move it away or choose another directory", path = path.display())]
     Foreign {
-        /// The file.
         path: PathBuf,
         /// The group in the file.
         found: String,
         /// The group that was expected.
         expected: String,
     },
-    /// A chunk does not join what was received before it.
+    /// A received chunk does not start where the previous one ended.
     #[error("{path}: a chunk at byte {offset} was received where byte {expected} is next; resume there", path = path.display())]
     Gap {
         /// The file being received.
         path: PathBuf,
-        /// Where the chunk belongs.
+        /// Offset of the chunk.
         offset: u64,
-        /// How many bytes are there.
+        /// Bytes received so far.
         expected: u64,
     },
 }
@@ -105,7 +100,7 @@ impl From<SnapshotError> for io::Error {
     }
 }
 
-/// What a snapshot is of.
+/// The group and log position that a snapshot represents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The Raft group.
@@ -127,8 +122,7 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Opens the directory, creating it if needed, and removes what a crash
-    /// left half written.
+    /// Opens the directory, creating it if needed, and removes incomplete files left by a crash.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -142,24 +136,24 @@ impl Snapshots {
                 _ => {}
             }
         }
-        // The log will be cut short on the strength of a name that is found here.
+        // The log may be purged because of a snapshot found here, so its name must be durable.
         snapshots.disk.sync_dir(dir).map_err(io_error("sync the directory", dir))?;
         Ok(snapshots)
     }
 
-    /// Begins to write a snapshot. A leftover of the same position is replaced.
+    /// Starts writing a snapshot. A leftover file for the same position is replaced.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
     ///
     /// # Panics
-    /// If `meta` is of another group than the one opened.
+    /// Panics if `meta` names a different group.
     pub fn begin(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, SnapshotError> {
-        assert_eq!(meta.group, self.group, "a snapshot is saved among those of its group");
+        assert_eq!(meta.group, self.group, "the snapshot must belong to this group");
         SnapshotWriter::begin(self.clone(), meta)
     }
 
-    /// Gives a whole file its final name, durably.
+    /// Syncs a complete file and durably renames it to its final name.
     fn install(&self, file: Arc<dyn DiskFile>, from: &Path) -> Result<SnapshotFile, SnapshotError> {
         file.sync_data().map_err(io_error("sync the snapshot", from))?;
         let snapshot = self.look_into(file, from)?;
@@ -169,8 +163,8 @@ impl Snapshots {
         Ok(SnapshotFile { path, ..snapshot })
     }
 
-    /// The newest snapshot, of which only the beginning has been looked at. One that does not even
-    /// begin like a snapshot is set aside.
+    /// Opens the newest snapshot and reads its header. Files with an invalid header are quarantined
+    /// and skipped.
     ///
     /// # Errors
     /// [`SnapshotError::Foreign`], [`SnapshotError::Io`].
@@ -179,7 +173,7 @@ impl Snapshots {
             match self.open_file(name) {
                 Ok(snapshot) => return Ok(Some(snapshot)),
                 Err(error @ SnapshotError::Corrupt { .. }) => {
-                    tracing::error!(%error, "setting a snapshot aside");
+                    tracing::error!(%error, "quarantining a corrupt snapshot");
                     self.set_aside(name)?;
                 }
                 Err(error) => return Err(error),
@@ -201,8 +195,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Begins to receive a snapshot from a peer. `transfer` tells transfers
-    /// apart; a leftover of the same transfer is discarded.
+    /// Starts receiving a snapshot from a peer. `transfer` identifies the transfer; a leftover file
+    /// with the same id is discarded.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -210,7 +204,7 @@ impl Snapshots {
         PartialSnapshot::begin(self.clone(), transfer)
     }
 
-    /// Makes sure that a snapshot is among these, wherever it is.
+    /// Copies `snapshot` into this directory, unless one for the same position is already there.
     ///
     /// # Errors
     /// [`SnapshotError::Io`], [`SnapshotError::Corrupt`].
@@ -237,7 +231,7 @@ impl Snapshots {
         Ok(snapshot)
     }
 
-    /// Reads the beginning of a file.
+    /// Reads a file's header and checks its group.
     fn look_into(
         &self,
         file: Arc<dyn DiskFile>,
@@ -274,7 +268,7 @@ impl Snapshots {
         self.disk.sync_dir(&self.dir).map_err(io_error("sync the directory", &self.dir))
     }
 
-    /// Which index the newest snapshot before this one stands at, if there is one.
+    /// Returns the index of the newest snapshot before `snapshot`, if there is one.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -284,7 +278,7 @@ impl Snapshots {
         Ok(before.and_then(|before| before.get(..INDEX_DIGITS)?.parse().ok()))
     }
 
-    /// Snapshots that were set aside, the newest first.
+    /// Lists the quarantined snapshots, newest first.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -294,8 +288,8 @@ impl Snapshots {
         Ok(names.iter().rev().map(|name| self.dir.join(name)).collect())
     }
 
-    /// Gives a snapshot that turned out to be damaged another name, under which a person finds it
-    /// and nobody else: [`Snapshots::latest`] is now the one before it.
+    /// Renames a corrupt snapshot to `*.rdb.damaged`, so that [`Snapshots::latest`] returns the
+    /// previous one.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -315,10 +309,10 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// A file of any group and name, such as one of a backup.
+    /// Opens a snapshot of any group and with any file name, such as one from a backup.
     ///
     /// # Errors
-    /// [`SnapshotError::Corrupt`] for what does not begin like one, [`SnapshotError::Io`].
+    /// [`SnapshotError::Corrupt`] if the header is invalid, or [`SnapshotError::Io`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<SnapshotFile, SnapshotError> {
         let file = disk.open(path, OpenMode::Read).map_err(io_error("open the snapshot", path))?;
         SnapshotFile::look_into(Arc::from(file), path)
@@ -331,12 +325,10 @@ impl SnapshotFile {
         Ok(SnapshotFile { meta, path: path.to_owned(), file, state_at, len })
     }
 
-    /// What it is of.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -346,8 +338,8 @@ impl SnapshotFile {
         self.len
     }
 
-    /// The file's checksum as it stands at its end, for [`PartialSnapshot::finish`]. It also tells
-    /// this file from another one of the same position.
+    /// Returns the checksum stored at the end of the file, for [`PartialSnapshot::finish`]. It also
+    /// distinguishes this file from another at the same position.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -368,12 +360,12 @@ impl SnapshotFile {
         Ok(Bytes::from(chunk))
     }
 
-    /// Hands the state to `take`, piece by piece, and compares the checksum. What it says is that the
-    /// state makes no sense.
+    /// Streams the state to `consume` in chunks and verifies the checksum. An error from `consume`
+    /// marks the snapshot as corrupt.
     ///
     /// # Errors
-    /// [`SnapshotError::Io`]; [`SnapshotError::Corrupt`], and then nothing that was handed out is
-    /// worth anything.
+    /// [`SnapshotError::Io`], or [`SnapshotError::Corrupt`], in which case the caller must discard
+    /// everything it has received.
     pub fn read_state(
         &self,
         mut take: impl FnMut(&[u8]) -> Result<(), String>,
@@ -382,7 +374,7 @@ impl SnapshotFile {
         let end = self.len - format::CHECKSUM_BYTES;
         let mut piece = vec![0; PIECE_BYTES];
         while at < end {
-            // The header is a piece of its own.
+            // The header is read separately, because it is not passed on.
             let until = if at < self.state_at { self.state_at } else { end };
             let len = (until - at).min(PIECE_BYTES as u64) as usize;
             self.read(&mut piece[..len], at)?;

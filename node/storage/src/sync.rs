@@ -1,10 +1,9 @@
-//! Waiting for the disk somewhere else than on the node's thread.
+//! Runs log syncs off the node thread.
 //!
-//! A [`SyncTicket`] is a claim check: run it, and everything that had been
-//! appended when it was made is durable. A [`Syncer`] runs tickets the way
-//! `appendfsync` asks for. One `fdatasync` serves all tickets that wait when it
-//! starts, so that group commit needs no timer: while one sync runs, the next
-//! batch gathers.
+//! Running a [`SyncTicket`] makes durable everything that had been appended when the ticket was
+//! created. A [`Syncer`] runs tickets according to `appendfsync`. One `fdatasync` covers all
+//! tickets that are queued when it starts, so group commit needs no timer: the next batch
+//! accumulates while the current sync runs.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,16 +15,16 @@ use std::time::Duration;
 use crate::log::{Late, SegmentFile};
 use crate::watermark::{Generation, GroupWatermark, Position};
 
-/// What a log and its tickets know together.
+/// State shared by a log and its tickets.
 #[derive(Debug, Default)]
 pub(crate) struct SyncState {
     synced: AtomicU64,
     failure: OnceLock<String>,
-    /// Files before the newest that hold something unsynced, in the order of their records.
+    /// Older segments with unsynced data, in log order.
     owed: Mutex<Vec<Arc<SegmentFile>>>,
-    /// Records that are not in their files yet, in their order.
+    /// Records that have not been written to their files yet, in log order.
     late: Mutex<VecDeque<Arc<Late>>>,
-    /// Held by whoever writes or syncs them.
+    /// Held while deferred records are written or dirty segments are synced.
     paying: Mutex<()>,
     /// Raised after every sync, if the log has one.
     pub watermark: OnceLock<GroupWatermark>,
@@ -40,12 +39,13 @@ impl SyncState {
         self.synced.fetch_max(position, Ordering::AcqRel);
     }
 
-    /// The next tickets have to sync this file first.
+    /// Makes the next ticket sync this file before the newest one.
     pub fn owe(&self, file: &Arc<SegmentFile>) {
         self.owed().push(file.clone());
     }
 
-    /// What this file holds does not matter any more. False if somebody may still be writing to it.
+    /// Drops the pending syncs and writes of an obsolete file. Returns false if a deferred write to
+    /// it may still be running.
     pub fn forgive(&self, file: &Arc<SegmentFile>) -> bool {
         self.owed().retain(|owed| !Arc::ptr_eq(owed, file));
         let mut late = self.late();
@@ -54,17 +54,18 @@ impl SyncState {
         late.len() == before
     }
 
-    /// The next tickets have to write this record first.
+    /// Queues a record that the next ticket must write before it syncs.
     pub fn write_later(&self, late: Late) {
         self.late().push_back(Arc::new(late));
     }
 
-    /// Below this index, every record is in its file.
+    /// All records below this index have been written to their files.
     pub fn written_below(&self) -> u64 {
         self.late().iter().map(|late| late.index).min().unwrap_or(u64::MAX)
     }
 
-    /// How far a file of `len` bytes with that number can be read from `offset` on.
+    /// Returns the offset up to which segment `file`, of `len` bytes, is readable from `offset`:
+    /// the next deferred record or the end.
     pub fn written_from(&self, file: u64, offset: u64, len: u64) -> u64 {
         let late = self.late();
         let mut places = late.iter().map(|late| late.place);
@@ -76,12 +77,13 @@ impl SyncState {
         self.late.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first record up to `position` that is not in its file yet.
+    /// Returns the first deferred record that ends at or before `position`.
     fn late_before(&self, position: u64) -> Option<Arc<Late>> {
         self.late().front().filter(|late| late.end <= position).cloned()
     }
 
-    /// Writes the late records up to `position`. Whoever finds none knows that this has been done.
+    /// Writes the deferred records up to `position`. A record is dequeued only after its write, so
+    /// an empty queue means that all are written.
     fn write(&self, position: u64) -> io::Result<()> {
         if self.late_before(position).is_none() {
             return Ok(());
@@ -98,7 +100,8 @@ impl SyncState {
         self.owed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Syncs the files that are owed. Whoever finds none knows that this has been done.
+    /// Syncs the dirty segments. A segment is unlisted only after its sync, so an empty list means
+    /// that all are synced.
     fn pay(&self) -> io::Result<()> {
         if self.owed().is_empty() {
             return Ok(());
@@ -112,7 +115,7 @@ impl SyncState {
         Ok(())
     }
 
-    /// The first failure; after it nothing is known about the file's end.
+    /// The first write or sync error. After it, the end of the log is undefined.
     pub fn failure(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
     }
@@ -148,12 +151,11 @@ impl SyncTicket {
         SyncTicket { last: last.map(|last| (last, generation)), ..self }
     }
 
-    /// Makes durable what the ticket covers; at once if that has been done.
+    /// Makes everything that the ticket covers durable. Returns immediately if it already is.
     ///
     /// # Errors
-    /// What the disk said. From then on every ticket and every append of this
-    /// log fails: the kernel may have dropped the pages, and a second attempt
-    /// would claim a success that is none.
+    /// Returns the I/O error of the write or sync. All later tickets and appends of this log then
+    /// fail, because the kernel may have dropped the dirty pages and a retry would falsely succeed.
     pub fn run(&self) -> io::Result<()> {
         if let Some(detail) = self.state.failure() {
             return Err(io::Error::other(detail.to_owned()));
@@ -177,8 +179,8 @@ impl SyncTicket {
         }
     }
 
-    /// Hands what the ticket covers to the operating system, as far as [`Log::append`] has left that
-    /// for later.
+    /// Writes the records covered by this ticket that [`Log::append`] has deferred, without syncing
+    /// them.
     ///
     /// # Errors
     /// As [`SyncTicket::run`].
@@ -210,7 +212,7 @@ impl SyncTicket {
 
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// When tickets are run, and when their submitters hear of it.
+/// Runs tickets and completes their callbacks according to a durability policy.
 #[derive(Clone)]
 pub struct Syncer(Mode);
 
@@ -220,11 +222,11 @@ impl std::fmt::Debug for Syncer {
     }
 }
 
-/// A ticket that somebody else is to run: see [`Syncer::by`].
+/// A sync job for an external executor; see [`Syncer::external`].
 pub struct Unsynced(Job);
 
 impl Unsynced {
-    /// Syncs what these are for, in the order in which they came, and tells those who wait.
+    /// Runs the syncs and calls their callbacks in submission order.
     pub fn run(batch: Vec<Unsynced>) {
         run_batch(batch.into_iter().map(|unsynced| unsynced.0).collect());
     }
@@ -234,18 +236,17 @@ impl Unsynced {
 enum Mode {
     Inline,
     Skip,
-    /// Whoever this is completes after the sync.
+    /// Completes when an external executor has run the sync.
     By(Arc<dyn Fn(Unsynced) + Send + Sync>),
     /// Completes after the sync.
     Thread(Arc<Worker>),
     /// Completes once written, syncs each second.
     EverySecond(Workers),
-    /// Completes once written, syncs what it is told to.
+    /// Completes once written, syncs only when forced.
     Background(Workers),
 }
 
-/// Those who do not wait for the disk still wait for large records to be written, and not behind a
-/// sync.
+/// Separate threads for syncs and for deferred writes, so that a write never waits behind a sync.
 #[derive(Clone, Debug)]
 struct Workers {
     syncs: Arc<Worker>,
@@ -260,8 +261,7 @@ impl Workers {
 }
 
 impl Syncer {
-    /// `appendfsync always`: a thread of that name syncs, completions follow,
-    /// on that thread.
+    /// For `appendfsync always`: a thread called `name` syncs and then runs the callbacks.
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
@@ -269,9 +269,9 @@ impl Syncer {
         Ok(Syncer(Mode::Thread(Worker::start(name, Duration::ZERO)?)))
     }
 
-    /// `appendfsync everysec`: completions fire as soon as everything is written, which it is at
-    /// once but for large records; a thread of that name syncs at most once a second. A failed sync
-    /// shows at the next append.
+    /// For `appendfsync everysec`: callbacks run once the records are written, which is immediate
+    /// unless a write was deferred. A thread called `name` syncs at most once per second. A failed
+    /// sync is reported by the next append.
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
@@ -279,9 +279,9 @@ impl Syncer {
         Ok(Syncer(Mode::EverySecond(Workers::start(name, Duration::from_secs(1))?)))
     }
 
-    /// `appendfsync no`: completions fire as with [`Syncer::every_second`], and when something
-    /// reaches the disk is the operating system's affair. A thread of that name syncs what
-    /// [`Syncer::force`] gets.
+    /// For `appendfsync no`: callbacks run as with [`Syncer::every_second`], and the operating
+    /// system decides when to flush. A thread called `name` runs the syncs requested with
+    /// [`Syncer::force`].
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
@@ -295,8 +295,8 @@ impl Syncer {
         Syncer(Mode::Inline)
     }
 
-    /// Leaves it to somebody else, who has to [run](Unsynced::run) everything in the order in which it
-    /// came: for the simulation, where a sync takes time all the same.
+    /// Passes every sync to `submit`, whose owner must [run](PendingSync::run) them in order. The
+    /// simulation uses this to model sync latency.
     pub fn by(submit: impl Fn(Unsynced) + Send + Sync + 'static) -> Syncer {
         Syncer(Mode::By(Arc::new(submit)))
     }
@@ -306,16 +306,15 @@ impl Syncer {
         Syncer(Mode::Skip)
     }
 
-    /// Whether nobody waits for the disk: what [`Log::set_relaxed`] is told.
+    /// Whether this syncer never syncs unless forced. The value for [`Log::set_relaxed`].
     ///
     /// [`Log::set_relaxed`]: crate::Log::set_relaxed
     pub fn is_relaxed(&self) -> bool {
         matches!(self.0, Mode::Skip | Mode::Background(_))
     }
 
-    /// Hands over a ticket; `done` is called exactly once, on whatever thread
-    /// the syncer uses, with the outcome. Completions of one syncer are called
-    /// in the order of submission.
+    /// Submits a ticket. `done` is called exactly once with the result, possibly on another thread.
+    /// The callbacks of one syncer run in submission order.
     pub fn submit(&self, ticket: SyncTicket, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         match &self.0 {
             Mode::Inline => done(ticket.run()),
@@ -330,8 +329,8 @@ impl Syncer {
         }
     }
 
-    /// Hands over a ticket that is to be synced whatever the mode, if perhaps not at once; `done`
-    /// is called with the outcome, exactly once.
+    /// Submits a ticket that is synced regardless of the mode, though possibly after a delay.
+    /// `done` is called exactly once with the result.
     pub fn force(&self, ticket: SyncTicket, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         match &self.0 {
             Mode::Inline | Mode::Skip => done(ticket.run()),
@@ -355,7 +354,7 @@ struct Worker {
 struct Shared {
     queue: Mutex<Queue>,
     wake: Condvar,
-    /// Jobs that are not over, their completions included.
+    /// Number of jobs whose callbacks have not returned yet.
     open: AtomicUsize,
 }
 
@@ -389,7 +388,7 @@ impl std::fmt::Debug for Shared {
 }
 
 impl Worker {
-    #[expect(clippy::disallowed_methods, reason = "fdatasync blocks, and the node must not")]
+    #[expect(clippy::disallowed_methods, reason = "fdatasync must not block the node thread")]
     fn start(name: &str, delay: Duration) -> io::Result<Arc<Worker>> {
         let shared = Arc::new(Shared::default());
         let theirs = shared.clone();
@@ -421,8 +420,8 @@ impl Worker {
         }
     }
 
-    /// Completes when everything is written: at once, unless there is something to write or others
-    /// wait for that.
+    /// Calls `done` once the ticket's records are written: immediately, unless a write is deferred
+    /// or earlier jobs are in flight.
     fn write(&self, ticket: SyncTicket, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         if self.shared.open.load(Ordering::Acquire) == 0 && ticket.is_written() {
             return done(Ok(()));
@@ -438,7 +437,7 @@ impl Drop for Worker {
         let thread = self.thread.take().expect("taken here only");
         // A completion may hold the last handle; a thread cannot wait for itself.
         if thread.thread().id() != thread::current().id() {
-            thread.join().expect("a panic of the log thread is a defect and must not pass");
+            thread.join().expect("the sync thread must not panic");
         }
     }
 }

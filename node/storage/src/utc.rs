@@ -1,4 +1,4 @@
-//! Times as people read them, always in UTC: nodes may be anywhere.
+//! Formats and parses UTC timestamps.
 
 /// Milliseconds of a day.
 pub const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -23,8 +23,8 @@ pub fn format(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
-/// Milliseconds since the Unix epoch of a time that is written so, or of the beginning of one, from the day
-/// on.
+/// Parses a timestamp as written by [`format()`] into milliseconds since the Unix epoch. The time
+/// of day may be shortened or omitted.
 pub fn parse(text: &str) -> Option<u64> {
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, ""));

@@ -1,5 +1,5 @@
-//! A record of how far a Raft group's log and vote had come, kept apart from both, so that a log or
-//! a metadata file that is missing, truncated or restored from an older copy can be detected.
+//! Records how far a Raft group's log and vote had advanced, separately from both, so that a log or
+//! metadata file that is missing, truncated or restored from an older copy can be detected.
 //!
 //! ```text
 //! slots at bytes 0, 4096 and 8192; integers are little-endian
@@ -34,16 +34,13 @@ const UNSYNCED_SLOT: u64 = 0;
 /// A log position, ordered as Raft orders logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// The term of the entry.
     pub term: u64,
-    /// Its index.
     pub index: u64,
 }
 
 /// A Raft vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedVote {
-    /// The term.
     pub term: u64,
     /// The candidate or leader.
     pub node: u64,
@@ -66,7 +63,7 @@ pub struct Marks {
     pub is_relaxed: bool,
     /// State was lost, and the node has not caught up since.
     pub is_recovering: bool,
-    /// An operator has told the next start to go on with whatever is left.
+    /// An operator has allowed the next start to continue with the remaining data.
     pub accepts_loss: bool,
 }
 

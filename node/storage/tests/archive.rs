@@ -1,4 +1,4 @@
-//! The log of a shard, kept elsewhere.
+//! Tests of the log archive.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -39,9 +39,9 @@ impl Place {
         Place { disk: disk.clone(), aof, log, archive }
     }
 
-    /// Archives what is committed from `from` to `upto`, in stretches of so many bytes.
+    /// Archives the entries `from..=upto` in segments of about `bytes`.
     fn add(&self, mut from: u64, upto: u64, bytes: u64) {
-        // Some of it is left for later while a real disk is busy.
+        // Writes may have been deferred while the real disk was under pressure.
         self.log.sync_ticket().write().unwrap();
         while let Some(stretch) = self.log.stretch(from, upto, bytes) {
             self.archive.add(&self.aof, &stretch, "n1").unwrap();
@@ -54,7 +54,7 @@ impl Place {
         let mut tail = LogTail::starting_at(self.disk.clone(), self.archive.dir(), from);
         let read = tail.read(|item| match item {
             LogItem::Record(record) => records.push(record),
-            LogItem::Truncated { .. } => panic!("it has been carried out"),
+            LogItem::Truncated { .. } => panic!("an archive contains no truncate records"),
         });
         read.unwrap();
         records

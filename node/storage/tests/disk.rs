@@ -1,4 +1,4 @@
-//! The simulated disk is as unkind as promised, and as repeatable.
+//! The simulated disk loses data as documented, and deterministically.
 
 use std::io;
 use std::path::Path;
@@ -126,8 +126,7 @@ fn open_modes_and_errors_are_those_of_a_real_disk() {
     assert_eq!(disk.list(Path::new("/d")).unwrap(), ["below", "file"]);
 }
 
-/// A secret is written so that nobody else can read it, even where somebody has left a temporary
-/// file open to everybody.
+/// A private file gets mode 0600, even if a world-readable temporary file already exists.
 #[test]
 fn a_private_file_is_for_its_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,4 @@
-//! Who may run on a data directory.
+//! Tests of the node id and the data directory lock.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The journal remembers, forgets what is too much, and never stands in the way.
+//! Tests of the event store: ordering, retention and recovery from corruption.
 
 use std::fs;
 use std::path::Path;
@@ -45,7 +45,7 @@ fn database(dir: &Path, number: u64) -> std::path::PathBuf {
     dir.join(number.to_string()).join("db")
 }
 
-/// Opens the journal as the node does: what cannot be read is set aside.
+/// Opens the store as the node does, setting aside an unreadable database.
 fn open(dir: &Path) -> Journal {
     let path = dir.to_owned();
     match contained("journal", move || Journal::open(&path)) {
@@ -64,13 +64,13 @@ fn what_cannot_be_read_is_set_aside_and_the_last_of_it_kept() {
     for life in 1..4 {
         let journal = open(dir.path());
         let mut events = journal.series("events", 10_000).unwrap();
-        assert_eq!(events.newest(0, 1).unwrap().len(), 0, "life {life} begins anew");
+        assert_eq!(events.newest(0, 1).unwrap().len(), 0, "run {life} starts with an empty database");
         for at_ms in 0..3000 {
             events.push(at_ms, &[b'x'; 300]).unwrap();
         }
         drop((events, journal));
-        // Only at its second opening does sled note how long the file is. It panics then on one
-        // that is shorter.
+        // sled records the file length only at the second opening, and then panics on a shorter
+        // file.
         drop(Journal::open(dir.path()).unwrap());
         let file = fs::File::options().write(true).open(database(dir.path(), life)).unwrap();
         file.set_len(file.metadata().unwrap().len() / 3).unwrap();

@@ -1,4 +1,4 @@
-//! What a log promises while nothing goes wrong, on both kinds of disk.
+//! Tests of the log without faults, on the simulated and the real disk.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Log {
     Log::open(disk.clone(), dir, SMALL).unwrap()
 }
 
-/// Appends, and hands over what is left for later while a real disk is busy.
+/// Appends, and completes any writes that were deferred because the real disk was under pressure.
 fn append(log: &mut Log, records: &[Record]) {
     log.append(records).unwrap();
     log.sync_ticket().write().unwrap();
@@ -81,7 +81,7 @@ fn what_is_released_from_memory_is_read_from_the_segments() {
         append(&mut log, &all);
         let (whole, one) = (log.cached_bytes(), log.cached_bytes() / 40);
         log.release(9, 0);
-        assert_eq!(log.cached_bytes(), whole - 10 * one, "the others are still asked for");
+        assert_eq!(log.cached_bytes(), whole - 10 * one, "later records stay cached");
         log.release(39, 5 * one);
         assert_eq!(log.cached_bytes(), 5 * one);
         assert_eq!(log.read(0, 40, usize::MAX).unwrap(), all);

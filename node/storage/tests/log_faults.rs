@@ -1,4 +1,4 @@
-//! A disk that fails: the log says so once, and acknowledges nothing after.
+//! Tests of the log under disk faults. After an I/O error, nothing more is acknowledged.
 
 use std::io;
 use std::path::Path;
@@ -324,7 +324,7 @@ fn a_wiped_log_stays_empty_and_a_foreign_directory_is_not_wiped() {
     }
 }
 
-/// The page cache holds what a failed sync was for, and the next process finds it there.
+/// After a failed sync, the next process still finds the data in the page cache.
 #[test]
 fn what_is_found_after_a_failed_sync_survives_a_power_cut() {
     for seed in 0..20 {
@@ -345,7 +345,8 @@ fn what_is_found_after_a_failed_sync_survives_a_power_cut() {
     }
 }
 
-/// The same for how far the log is purged: the files that the mark made superfluous are gone.
+/// A purge mark read from the page cache must be made durable too, because recovery removes the
+/// segments that it covers.
 #[test]
 fn a_purge_mark_found_after_a_failed_sync_survives_a_power_cut() {
     for seed in 0..20 {

@@ -1,9 +1,8 @@
-//! The log against a list, under random work and crashes at random moments.
+//! Model-based test of the log against a list, with random operations and crashes.
 //!
-//! The model keeps every state that the log went through since the last sync, or
-//! rather what is left of each after the purges since, which are durable at once.
-//! A crash may bring back any of them, never an older one, never a mixture, and
-//! never an error: a torn tail is not damage.
+//! The model keeps every state of the log since the last sync, with later purges applied, because
+//! those are durable immediately. Recovery after a crash must yield one of these states: never an
+//! older one, a mixture or an error.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,11 +22,11 @@ enum Op {
         payload: u8,
         next_term: bool,
     },
-    /// Keeps this many of 256 parts of the records.
+    /// Keeps `kept / 256` of the records.
     Truncate {
         kept: u8,
     },
-    /// Purges this many of 128 parts of the records; more is beyond the end.
+    /// Purges `parts / 128` of the records. Larger values purge beyond the end.
     Purge {
         parts: u8,
     },
@@ -35,7 +34,7 @@ enum Op {
     Relax {
         relaxed: bool,
     },
-    /// The disk keeps writes waiting, or no longer.
+    /// Sets or clears I/O pressure on the disk.
     Slow {
         slow: bool,
     },
@@ -43,7 +42,7 @@ enum Op {
     Crash {
         seed: u64,
     },
-    /// Power goes out after so many changes to the disk; later work is lost.
+    /// The power fails after this many changes to the disk.
     CutPower {
         changes: u8,
         seed: u64,
@@ -75,7 +74,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     prop::collection::vec(op, 1..60)
 }
 
-/// What a log holds.
+/// The observable contents of a log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Content {
     records: Vec<Record>,
@@ -114,12 +113,12 @@ struct World {
     disk: MemoryDisk,
     log: Log,
     now: Content,
-    /// What a crash may bring back, the present included.
+    /// The states that recovery may yield, including the current one.
     possible: Vec<Content>,
     /// The seed of the crash that follows once the power is out.
     outage: Option<u64>,
     term: u64,
-    /// Opening the log may not make durable what is there.
+    /// Whether relaxed mode has been used, so that reopening may not sync the log.
     relaxed: bool,
     /// Which of the possible states is the first since the last truncation.
     truncated: usize,
@@ -207,7 +206,7 @@ impl World {
         }
         self.now.purge(position);
         let before = std::mem::replace(&mut self.possible, vec![self.now.clone()]);
-        // A truncation is not undone by then.
+        // A purge first makes earlier truncations durable.
         let purged = before[self.truncated..].iter().cloned().map(|mut state| {
             state.purge(position);
             state
@@ -239,7 +238,7 @@ impl World {
     }
 
     fn reopen(&mut self) {
-        // Until then, a large record is nowhere but in memory.
+        // A deferred record exists only in memory until a ticket writes it.
         self.log.sync_ticket().write().unwrap();
         self.log = Log::open(self.disk.mount(), Path::new(DIR), OPTIONS).unwrap();
         assert_eq!(Content::of(&self.log), self.now);
@@ -257,7 +256,7 @@ impl World {
             match Log::open(self.disk.mount(), Path::new(DIR), OPTIONS) {
                 Ok(log) => self.adopt(&log),
                 Err(LogError::Io { .. }) => {}
-                Err(damage) => panic!("a crash was taken for damage: {damage}"),
+                Err(damage) => panic!("a crash was reported as corruption: {damage}"),
             }
             self.disk.crash(!seed);
         }
@@ -356,7 +355,8 @@ proptest! {
         let last_record = bytes - whole.last().unwrap().disk_bytes();
         let only = files.last().unwrap().1 - (bytes - last_record) < 60;
         let last_header = bytes - files.last().unwrap().1;
-        // What is written with the last record has no later one to vouch for it.
+        // No later record proves that the last write was synced, so corruption there looks like a
+        // torn tail.
         let in_last_record = at >= last_record || only && at >= last_header;
         let (name, _) = files.iter().find(|(_, len)| at < *len || { at -= len; false }).unwrap();
         disk.corrupt(&Path::new(DIR).join(name), at, 1 << bit).unwrap();

@@ -1,4 +1,4 @@
-//! Metadata against a map, under crashes as well.
+//! Model-based test of the metadata store against a map, including crashes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -146,7 +146,7 @@ fn changes_go_on_while_a_thread_writes_the_file_anew() {
     let mut expected = Pairs::new();
     for life in 0..3u8 {
         let meta = open();
-        assert!(content(&meta) == expected, "life {life}");
+        assert!(content(&meta) == expected, "run {life}");
         for round in 0..2000u32 {
             let (key, value) = (vec![round as u8 % 7, life], round.to_le_bytes().repeat(200));
             meta.put(&key, &value).unwrap();
@@ -158,7 +158,7 @@ fn changes_go_on_while_a_thread_writes_the_file_anew() {
     }
     assert!(content(&open()) == expected);
     let len = std::fs::metadata(directory.path().join("meta.log")).unwrap().len();
-    assert!(len < 3 * 2000 * 800, "it was never written anew: {len} bytes");
+    assert!(len < 3 * 2000 * 800, "the file was never compacted: {len} bytes");
 }
 
 #[test]

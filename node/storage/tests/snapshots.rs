@@ -1,4 +1,4 @@
-//! Snapshot files: written whole or not at all, and never believed unchecked.
+//! Tests of snapshot files: atomic writes, transfers and verification.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -100,7 +100,7 @@ fn a_snapshot_that_begins_wrongly_or_is_refused_gives_way_to_the_one_before() {
     }
     let names = disk.list(Path::new(DIR)).unwrap();
     let kept = names.iter().filter(|name| name.ends_with(".damaged")).count();
-    assert_eq!(kept, 2, "they are kept for whoever wants to look: {names:?}");
+    assert_eq!(kept, 2, "quarantined files are kept: {names:?}");
 }
 
 #[test]

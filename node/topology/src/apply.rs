@@ -1,8 +1,8 @@
 //! The state machine of the topology group.
 //!
-//! A change is checked completely before the first field is touched, so a
-//! refused change leaves no trace; and it is a function of the record and the
-//! change alone, so every node refuses or applies the same ones.
+//! A change is fully validated before any field is modified, so a rejected change has no effect.
+//! The result depends only on the topology and the change, so every node accepts and rejects the
+//! same changes.
 
 use alloc::string::ToString;
 use alloc::sync::Arc;
@@ -19,12 +19,12 @@ use crate::slot::{SLOT_COUNT, Slot, SlotMap, SlotRange, to_ranges};
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::{USERS_BYTES_MAX, UserChange, Users};
 
-/// What a change did, before the epoch is known.
+/// The effect of an accepted change, which determines whether the epoch advances.
 enum Effect {
     Nothing,
-    /// Something changed that clients cannot notice.
+    /// A change that clients cannot observe. The epoch stays the same.
     Quiet,
-    /// Something changed that clients can notice.
+    /// A change that clients can observe. The epoch advances.
     Noticeable,
 }
 
@@ -145,7 +145,8 @@ impl Topology {
         Ok(Noticeable)
     }
 
-    /// Whether exactly this node is recorded. One that cannot be is refused.
+    /// Returns whether an identical node is already recorded, or an error if the node cannot be
+    /// added.
     fn is_there(&self, node: &Node) -> Result<bool, Refusal> {
         node.address().check().map_err(Refusal::BadAddress)?;
         match self.node_by_raft_id(node.id.raft_id()) {
@@ -176,7 +177,7 @@ impl Topology {
             shard.members.retain(|member| *member != id);
             shard.leader = shard.leader.filter(|leader| *leader != id);
         }
-        let node = self.nodes.remove(&id).expect("it has a shard");
+        let node = self.nodes.remove(&id).expect("the node was looked up above");
         self.record_departure(Departure { node, shard_position: place, successor: None });
         self.removed.insert(id);
         self.voters.retain(|voter| *voter != id);
@@ -353,7 +354,8 @@ impl Topology {
         Ok(Quiet)
     }
 
-    /// A shard leaves, and with it whatever it has not cleaned up.
+    /// Marks a removed shard's side of its migrations as settled, since it has nothing left to
+    /// clean up.
     fn settle_for(&mut self, shard: ShardId) {
         for job in &mut self.migrations {
             let side = if job.from == shard { Side::Source } else { Side::Target };
@@ -364,7 +366,7 @@ impl Topology {
         self.archive_settled();
     }
 
-    /// Moves the jobs that are over to those that are only remembered.
+    /// Moves settled jobs to the bounded history of finished jobs.
     fn archive_settled(&mut self) {
         let over = self.migrations.extract_if(.., |job| job.is_settled());
         self.finished.extend(over);
@@ -372,9 +374,9 @@ impl Topology {
         self.finished.drain(..surplus);
     }
 
-    /// Gives slots to the shard at `place`, or to nobody. The shard that won
-    /// some, or else the one that lost them, is of a new epoch; never two, so
-    /// that no two shards share one.
+    /// Assigns slots to the shard at `position`, or unassigns them if it is `None`. Only the new
+    /// owner (or, when unassigning, the previous owner) gets the new config epoch, so no two shards
+    /// share one.
     fn hand_over(&mut self, ranges: &[SlotRange], place: Option<usize>) -> Effect {
         let epoch: Epoch = self.epoch.next();
         let mut effect = Nothing;
@@ -411,7 +413,7 @@ impl Topology {
         binding.any(|job| job.from == shard || job.to == shard)
     }
 
-    /// The slots that take part in a job, each with the place of the job in the list.
+    /// Maps each slot that is locked by a migration to the job's index in `migrations`.
     fn moving_slots(&self) -> SlotMap {
         let mut moving = SlotMap::empty();
         for (place, job) in self.migrations.iter().enumerate().filter(|(_, job)| job.binds_slots())
@@ -429,7 +431,7 @@ impl Topology {
     }
 }
 
-/// The slots of a request; none, or more than there are, is a mistake.
+/// Expands the ranges of a request. Rejects an empty request and one with more than 16384 slots.
 fn all_of(ranges: &[SlotRange]) -> Result<impl Iterator<Item = Slot>, Refusal> {
     let slot_count: u64 = ranges.iter().map(|range| u64::from(range.slot_count())).sum();
     match slot_count {

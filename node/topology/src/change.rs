@@ -1,4 +1,4 @@
-//! The entries of the topology group's log, and what applying one can yield.
+//! Log entries of the topology group and the results of applying them.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -17,127 +17,110 @@ use crate::users::{USERS_BYTES_MAX, UserChange};
 
 /// One entry of the topology group's log.
 ///
-/// The names of variants and fields are what is written to the log; a new
-/// field or variant needs a new [format version](crate::codec::FORMAT_VERSION).
+/// Variant and field names are part of the log format. A new field or variant needs a new [format
+/// version](crate::codec::FORMAT_VERSION).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Change {
-    /// Begin: the cluster is as planned. Made by [`Change::form`].
+    /// Initializes the topology from a plan. Created by [`Change::form`].
     Form(Box<Plan>),
-    /// A node says where it is reached now.
+    /// Records a node's current address.
     SetAddress {
-        /// Who.
         node: NodeId,
-        /// Where.
         address: Address,
     },
-    /// A node says that it leads its shard. Ignored if an equal or higher term
-    /// is known.
+    /// Records a shard's leader. Ignored if a higher term is already recorded.
     SetLeader {
-        /// The shard.
         shard: ShardId,
-        /// Its leader.
         node: NodeId,
-        /// The term that it was elected in.
+        /// The term in which the node was elected.
         term: Term,
     },
-    /// A node joins the shard that it names.
+    /// Adds a node to the existing shard given by [`Node::shard`].
     AddNode(Node),
-    /// A node begins the shard that it names, which has no slots yet.
+    /// Creates the shard given by [`Node::shard`], with this node as its only member and no slots.
     AddShard(Node),
-    /// A node leaves for good; its id is not to be used again. A shard without
-    /// slots leaves with its last node.
+    /// Removes a node permanently; its ID cannot be reused. A shard without slots is removed with
+    /// its last node.
     RemoveNode {
-        /// Who.
         node: NodeId,
     },
     /// Notes which node is to replace a member, or one that has been removed. Changes no membership.
     SetSuccessor {
-        /// The node that leaves.
         node: NodeId,
-        /// The node that takes its place.
         successor: NodeId,
     },
-    /// Slots that nobody owns get an owner.
+    /// Assigns unowned slots to a shard.
     AssignSlots {
-        /// The owner.
         shard: ShardId,
-        /// The slots.
         slots: Vec<SlotRange>,
     },
-    /// Slots of this shard lose their owner.
+    /// Unassigns slots that the shard owns.
     ReleaseSlots {
-        /// The owner so far.
         shard: ShardId,
-        /// The slots.
         slots: Vec<SlotRange>,
     },
-    /// Who is meant to vote in the topology group.
+    /// Sets the desired voters of the topology group.
     SetVoters {
         /// One to five nodes.
         voters: Vec<NodeId>,
     },
-    /// All shards are to have these libraries of functions.
+    /// Replaces the function libraries that every shard must load.
     SetFunctions(Functions),
-    /// A shard has the functions of a record. Ignored if it is known to have later ones.
+    /// Records that a shard has loaded a version of the function libraries. Ignored if a later
+    /// version is already recorded for it.
     FollowFunctions {
-        /// The shard.
         shard: ShardId,
-        /// The record's number.
+        /// The [`Functions::version`] that the shard has loaded.
         version: u64,
     },
-    /// Users come, change or go.
+    /// Creates, updates or deletes ACL users.
     SetUsers(UserChange),
-    /// Migrations begin, all of them or none.
+    /// Starts migrations atomically: either all of them start or none does.
     StartMigrations {
-        /// What is to be moved.
         orders: Vec<Order>,
-        /// The time of day, in milliseconds since the Unix epoch.
+        /// Unix time in milliseconds.
         at_ms: u64,
     },
-    /// A migration takes a step.
+    /// Applies a state transition to a migration.
     AdvanceMigration {
-        /// Its name.
         id: JobId,
-        /// The step.
         step: Step,
-        /// The time of day.
+        /// Unix time in milliseconds.
         at_ms: u64,
     },
-    /// One side of a decided migration has cleaned up.
+    /// Records that the source or target of a decided migration has cleaned up.
     SettleMigration {
-        /// Its name.
         id: JobId,
-        /// The side.
         side: Side,
     },
 }
 
 impl Change {
-    /// The change that forms a cluster. The plan's secret stays behind: the log
-    /// and its snapshots are readable by whoever can read a data directory.
+    /// Creates the change that initializes a cluster. The plan's secret is omitted, because the log
+    /// and its snapshots are readable by anyone with access to a data directory.
     pub fn form(plan: &Plan) -> Self {
         Self::Form(Box::new(plan.without_secret()))
     }
 }
 
-/// What came of a change; the same on every node.
+/// The result of applying a [`Change`]. It is the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It took effect; the epoch is the cluster's after it.
+    /// The change took effect.
     Applied {
-        /// The epoch, moved on if clients could notice.
+        /// The cluster's epoch after the change. Only client-visible changes advance it.
         epoch: Epoch,
     },
-    /// It says what is the case already, or is older than what is known.
+    /// The change was already in effect or is stale.
     Unchanged,
-    /// It does not fit, and nothing has changed.
+    /// The change is invalid in the current state. Nothing was modified.
     Refused(Refusal),
 }
 
-/// Why a change does not fit.
+/// The reason why a [`Change`] was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each variant is its own message below")]
+#[expect(missing_docs, reason = "the Display implementation describes each variant")]
 pub enum Refusal {
     AlreadyFormed,
     NotFormed,
@@ -176,33 +159,34 @@ pub enum Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AlreadyFormed => f.write_str("the cluster is formed already"),
+            Self::AlreadyFormed => f.write_str("the cluster is already formed"),
             Self::NotFormed => f.write_str("the cluster is not formed yet"),
             Self::BadPlan(problem) | Self::BadVoters(problem) => f.write_str(problem),
             Self::BadAddress(problem) => problem.fmt(f),
-            Self::UnknownNode(node) => write!(f, "node {node} is not known"),
-            Self::UnknownShard(shard) => write!(f, "shard {shard} is not known"),
-            Self::KnownNode(node) => write!(f, "node {node} is in the cluster already"),
+            Self::UnknownNode(node) => write!(f, "unknown node {node}"),
+            Self::UnknownShard(shard) => write!(f, "unknown shard {shard}"),
+            Self::KnownNode(node) => write!(f, "node {node} is already in the cluster"),
             Self::RemovedNode(node) => write!(
                 f,
-                "node {node} was removed from the cluster for good: reset it, so that it gets \
-                 another name"
+                "node {node} was permanently removed from the cluster; reset it to give it a \
+                 new ID"
             ),
             Self::SameRaftId(one, other) => {
-                write!(f, "nodes {one} and {other} start with the same 16 digits")
+                write!(f, "the IDs of nodes {one} and {other} start with the same 16 digits")
             }
-            Self::KnownShard(shard) => write!(f, "shard {shard} is in the cluster already"),
-            Self::TooManyShards => f.write_str("the cluster has as many shards as slots"),
-            Self::FullShard(shard) => write!(f, "shard {shard} has no room for another member"),
+            Self::KnownShard(shard) => write!(f, "shard {shard} is already in the cluster"),
+            Self::TooManyShards => f.write_str("the cluster already has as many shards as slots"),
+            Self::FullShard(shard) => write!(f, "shard {shard} already has the maximum number of members"),
             Self::UnbegunShard(shard) => write!(
                 f,
-                "shard {shard} has had no leader yet: start its first node, or forget that"
+                "shard {shard} has not elected its first leader yet; start its first node or \
+                 forget that node"
             ),
             Self::NotAMember { node, shard } => {
                 write!(f, "node {node} is not a member of shard {shard}")
             }
             Self::SecondLeader { shard, term, leader } => {
-                write!(f, "node {leader} leads shard {shard} in term {term}")
+                write!(f, "node {leader} is already the leader of shard {shard} in term {term}")
             }
             Self::LastMember { node, shard } => {
                 write!(
@@ -211,9 +195,9 @@ impl fmt::Display for Refusal {
                      part in a migration"
                 )
             }
-            Self::LastNode(node) => write!(f, "node {node} is the only one of the cluster"),
-            Self::NoSlots => f.write_str("no slots are given"),
-            Self::RepeatedSlots => f.write_str("slots are given more than once"),
+            Self::LastNode(node) => write!(f, "node {node} is the only node in the cluster"),
+            Self::NoSlots => f.write_str("no slots specified"),
+            Self::RepeatedSlots => f.write_str("a slot is specified more than once"),
             Self::OwnedSlot { slot, shard } => write!(f, "slot {slot} is owned by shard {shard}"),
             Self::ForeignSlot { slot, shard } => {
                 write!(f, "slot {slot} is not owned by shard {shard}")
@@ -221,20 +205,20 @@ impl fmt::Display for Refusal {
             Self::MovingSlot { slot, job } => write!(f, "slot {slot} is part of migration {job}"),
             Self::SameShard(shard) => write!(f, "shard {shard} is both source and target"),
             Self::EmptyShard(shard) => write!(f, "shard {shard} has no members"),
-            Self::KnownJob(job) => write!(f, "migration {job} exists and is another one"),
-            Self::UnknownJob(job) => write!(f, "migration {job} is not known"),
+            Self::KnownJob(job) => write!(f, "a different migration with ID {job} already exists"),
+            Self::UnknownJob(job) => write!(f, "unknown migration {job}"),
             Self::BadStep { job, misstep: Misstep::Decided(phase) } => {
-                write!(f, "migration {job} is {phase} already")
+                write!(f, "migration {job} is already {phase}")
             }
             Self::BadStep { job, misstep: Misstep::Attempt(attempt) } => {
                 write!(f, "migration {job} is in attempt {attempt}")
             }
             Self::OtherFunctions { version } => {
-                write!(f, "the functions have number {version} now")
+                write!(f, "function version conflict: the current version is {version}")
             }
-            Self::OtherUsers { version } => write!(f, "the users have number {version} now"),
+            Self::OtherUsers { version } => write!(f, "ACL version conflict: the current version is {version}"),
             Self::TooManyUsers => {
-                write!(f, "names and rules of all users may have {USERS_BYTES_MAX} bytes together")
+                write!(f, "the names and rules of all users exceed the limit of {USERS_BYTES_MAX} bytes")
             }
             Self::UndecidedJob(job) => write!(f, "migration {job} has no outcome yet"),
         }

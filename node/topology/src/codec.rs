@@ -1,25 +1,24 @@
-//! How changes and snapshots look as bytes.
+//! Binary encoding of topology changes and snapshots.
 //!
 //! ```text
 //! byte 0     format version, up to FORMAT_VERSION
-//! byte 1..   JSON: a Change, or a record of the whole topology
+//! byte 1..   JSON: a Change, or a snapshot of the whole topology
 //! ```
 //!
-//! | format | new in it |
+//! | format | adds |
 //! |---|---|
 //! | 1 | |
-//! | 2 | migrations in attempts |
+//! | 2 | migrations with attempts |
 //! | 3 | users |
 //! | 4 | departures |
 //!
-//! The oldest format is written that has what there is to say, so that a release takes part in a
-//! cluster with its predecessor for as long as nobody uses anything new.
+//! The encoder writes the oldest format that can represent the value. A release can therefore share
+//! a cluster with its predecessor until a new feature is used.
 //!
-//! JSON because these bytes are few and rarely written, and because a person
-//! who has to repair a cluster can then read them. An unknown field or variant
-//! is an error, never skipped: a node that understood less of an entry than its
-//! peers would disagree with them from then on. A node that meets a newer
-//! format therefore has to stop and be upgraded.
+//! The payload is JSON because it is small and rarely written, and because an operator repairing a
+//! cluster can read it. An unknown field or variant is an error: a node that skipped part of an
+//! entry would diverge from its peers. A node that encounters a newer format must stop and be
+//! upgraded.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -41,49 +40,45 @@ use crate::slot::{SLOT_COUNT, SlotMap, SlotRange};
 use crate::topology::{FINISHED_JOBS_MAX, Shard, Topology};
 use crate::users::Users;
 
-/// The newest format that this crate knows.
+/// The newest format that this release can read.
 pub const FORMAT_VERSION: u8 = 4;
-/// The one that knows migrations.
 const MIGRATIONS: u8 = 2;
-/// The one that knows users.
 const USERS: u8 = 3;
-/// The one that knows departures.
 const DEPARTURES: u8 = 4;
 
-/// The longest change that is decoded, in bytes.
+/// The maximum size of an encoded change that the decoder accepts.
 pub const CHANGE_BYTES_MAX: usize = 4 << 20;
 
-/// The longest snapshot that is decoded, in bytes.
+/// The maximum size of an encoded snapshot that the decoder accepts.
 pub const SNAPSHOT_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes that are not what they should be.
+/// An error decoding a change or a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Nothing at all.
+    /// The input is empty.
     Empty,
-    /// Written in a format that this release does not read.
+    /// This release does not support the format version.
     Version(u8),
-    /// Longer than anything this crate writes.
+    /// The input exceeds the size limit.
     TooLong {
-        /// How long they are.
         bytes: usize,
     },
-    /// Not JSON, or not of the right thing.
+    /// The payload is not valid JSON or does not match the schema.
     Json(String),
-    /// A record that contradicts itself; the text names the contradiction.
+    /// The snapshot violates an invariant, which the text describes.
     Inconsistent(&'static str),
 }
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Empty => f.write_str("decode topology: there are no bytes"),
+            Self::Empty => f.write_str("decode topology: input is empty"),
             Self::Version(version) => write!(
                 f,
-                "decode topology: format {version} is not known to this release, which reads 1 to \
+                "decode topology: unsupported format {version}; this release reads 1 to \
                  {FORMAT_VERSION}"
             ),
-            Self::TooLong { bytes } => write!(f, "decode topology: {bytes} bytes are too many"),
+            Self::TooLong { bytes } => write!(f, "decode topology: input is too large ({bytes} bytes)"),
             Self::Json(problem) => write!(f, "decode topology: {problem}"),
             Self::Inconsistent(problem) => write!(f, "decode topology: {problem}"),
         }
@@ -94,7 +89,7 @@ impl core::error::Error for DecodeError {}
 
 fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     let mut bytes = vec![version];
-    let json = serde_json::to_vec(value).expect("our maps have only strings for keys");
+    let json = serde_json::to_vec(value).expect("all map keys are strings");
     bytes.extend_from_slice(&json);
     bytes
 }
@@ -113,7 +108,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T, Deco
 }
 
 impl Change {
-    /// The bytes for the log.
+    /// Encodes the change as a log entry payload.
     pub fn encode(&self) -> Vec<u8> {
         encode(self.format(), self)
     }
@@ -129,16 +124,16 @@ impl Change {
         }
     }
 
-    /// Reads what [`encode`](Self::encode) has written.
+    /// Decodes the output of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// If the bytes are anything else.
+    /// Returns an error if the input is empty, too large, malformed or in an unsupported format.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         decode(bytes, CHANGE_BYTES_MAX)
     }
 }
 
-/// A [`Topology`] as it is written down: the slot map becomes ranges.
+/// The serialized form of a [`Topology`], with the slot map stored as ranges.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Record {
@@ -150,7 +145,7 @@ struct Record {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     departures: Vec<Departure>,
     shards: Vec<Shard>,
-    /// A range and the place of its owner in `shards`.
+    /// Each slot range with the index of its owner in `shards`.
     slots: Vec<(SlotRange, usize)>,
     voters: Vec<NodeId>,
     migrations: Vec<Migration>,
@@ -162,7 +157,7 @@ struct Record {
 }
 
 impl Topology {
-    /// The whole record as bytes; equal records give equal bytes.
+    /// Serializes the whole topology. Equal topologies produce identical bytes.
     pub fn snapshot(&self) -> Vec<u8> {
         let has_migrations = !(self.migrations.is_empty() && self.finished.is_empty());
         let record = Record {
@@ -188,10 +183,10 @@ impl Topology {
         encode(format, &record)
     }
 
-    /// Reads what [`snapshot`](Self::snapshot) has written.
+    /// Decodes the output of [`snapshot`](Self::snapshot).
     ///
     /// # Errors
-    /// If the bytes are anything else, or the record contradicts itself.
+    /// Returns an error if the input cannot be decoded or the topology violates an invariant.
     pub fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
         let record: Record = decode(bytes, SNAPSHOT_BYTES_MAX)?;
         if record.shards.len() > usize::from(SLOT_COUNT) {
@@ -222,25 +217,25 @@ impl Topology {
         let mut homes = BTreeMap::new();
         let mut shards = BTreeSet::new();
         for shard in &self.shards {
-            require(shards.insert(shard.id), "a shard is there twice")?;
+            require(shards.insert(shard.id), "duplicate shard")?;
             require(!shard.members.is_empty(), "a shard has no members")?;
             for member in &shard.members {
-                require(homes.insert(*member, shard.id).is_none(), "a node has two shards")?;
+                require(homes.insert(*member, shard.id).is_none(), "a node belongs to two shards")?;
             }
             let leads = |leader| shard.members.contains(&leader);
             require(shard.leader.is_none_or(leads), "a leader is not a member")?;
             let is_recorded = shard.function_version <= self.function_version();
-            require(is_recorded, "a shard has functions that are not recorded")?;
+            require(is_recorded, "a shard's function version is newer than the cluster's")?;
         }
         require(homes.len() == self.nodes.len(), "a member is unknown, or a node has no shard")?;
         for node in self.nodes.values() {
-            require(homes.get(&node.id) == Some(&node.shard), "a node is not where it says")?;
+            require(homes.get(&node.id) == Some(&node.shard), "a node is not a member of its own shard")?;
         }
         let has_left = |node: &NodeId| self.was_removed(node.raft_id());
-        require(!self.nodes.keys().any(has_left), "a node that has left is there")?;
+        require(!self.nodes.keys().any(has_left), "a removed node is still listed")?;
         let is_known = |voter| self.nodes.contains_key(voter);
         require(self.voters.iter().all(is_known), "a voter is unknown")?;
-        require(self.finished.len() <= FINISHED_JOBS_MAX, "too many jobs are finished")?;
+        require(self.finished.len() <= FINISHED_JOBS_MAX, "too many finished migrations")?;
         self.check_jobs().map_or(Ok(()), |problem| require(false, problem))
     }
 
@@ -252,7 +247,7 @@ impl Topology {
             }
             for slot in job.slots().filter(|_| job.binds_slots()) {
                 if moving.owner(slot).is_some() {
-                    return Some("a slot moves twice");
+                    return Some("a slot is part of two migrations");
                 }
                 moving.set(slot, Some(0));
             }

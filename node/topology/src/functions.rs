@@ -1,10 +1,10 @@
-//! The libraries of functions that all shards are to have.
+//! The function libraries that every shard must load.
 //!
-//! Which they are has to be agreed upon by the cluster as a whole, or two clients that load different
-//! libraries on different shards at one time could leave it divided. So they stand in the topology,
-//! as a record with a number; a change names the number that it makes, and is refused if somebody was
-//! faster. That a record is there makes no shard run anything: its leader sees to that, and tells
-//! when its shard has it.
+//! The whole cluster has to agree on the libraries; otherwise two clients that load different
+//! libraries on different shards at the same time could leave the shards inconsistent. They are
+//! therefore stored in the topology with a version. A change states the version it creates and is
+//! rejected if another change got there first (compare-and-swap). Storing the libraries does not
+//! load them: each shard's leader does that, and then records the version its shard has loaded.
 
 use alloc::vec::Vec;
 
@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 use crate::id::ShardId;
 use crate::text::Text;
 
-/// The libraries, as of one change.
+/// One version of the cluster's function libraries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Functions {
-    /// Counts the changes, from 1 on.
+    /// Starts at 1 and increases by one with each change.
     pub version: u64,
-    /// The shard whose client made the last one.
+    /// The shard that received the command which created this version.
     pub origin: ShardId,
-    /// The texts of all libraries.
+    /// The source code of every library.
     pub libraries: Vec<Text>,
 }

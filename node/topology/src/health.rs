@@ -1,7 +1,8 @@
 //! The reply to `CLUSTER HEALTH`: one node's live Raft state, as JSON.
 //!
-//! Nodes only report these facts. The crate `quoris-survey` evaluates them, for every tool and view. Node
-//! IDs are 40 hex digits; a Raft member that the topology no longer lists has only its first 16.
+//! Nodes only report these facts. The crate `quoris-diagnostics` evaluates them for `cluster-cli`
+//! and the dashboard. Node IDs are 40 hex digits; a Raft member that the topology no longer lists
+//! has only its first 16.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,8 +1,8 @@
-//! Names of things that outlive an address: nodes, shards, clusters and jobs.
+//! Identifiers of nodes, shards, clusters and migration jobs.
 //!
-//! Each is twenty bytes shown as forty lower-case hexadecimal digits, the form
-//! Redis gives its node ids and the only one its clients accept. They are
-//! separate types so that a shard's id is never taken for a node's.
+//! Each ID is 20 bytes, displayed as 40 lowercase hex digits. This is Redis's node ID format, and
+//! the only one that Redis clients accept. The IDs are distinct types so that they cannot be mixed
+//! up.
 
 use alloc::string::String;
 use core::fmt;
@@ -11,13 +11,13 @@ use core::str::FromStr;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A text that is not forty hexadecimal digits.
+/// The error returned when a string is not 40 hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadId;
 
 impl fmt::Display for BadId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an id is 40 hexadecimal digits")
+        f.write_str("an ID must be 40 hexadecimal digits")
     }
 }
 
@@ -44,12 +44,10 @@ macro_rules! id {
         pub struct $name([u8; 20]);
 
         impl $name {
-            /// The id made of these bytes.
             pub const fn new(bytes: [u8; 20]) -> Self {
                 Self(bytes)
             }
 
-            /// The bytes, in the order of the digits.
             pub const fn as_bytes(&self) -> &[u8; 20] {
                 &self.0
             }
@@ -91,30 +89,29 @@ macro_rules! id {
 }
 
 id! {
-    /// One process of a cluster, whatever address it has today.
+    /// Identifies a node, independently of its address.
     NodeId
 }
 id! {
-    /// One Raft group that owns slots.
+    /// Identifies a shard: a Raft group that owns slots.
     ShardId
 }
 id! {
-    /// One cluster; a message from another one is refused.
+    /// Identifies a cluster. Messages from other clusters are rejected.
     ClusterId
 }
 id! {
-    /// One migration job, named by whoever proposed it so that a retry is
-    /// recognised.
+    /// Identifies a migration job. The proposer chooses it, which makes retries idempotent.
     JobId
 }
 
 impl NodeId {
-    /// What Raft calls this node: the first sixteen hexadecimal digits.
+    /// Returns the node's Raft ID: the first 16 hex digits as an integer.
     pub fn raft_id(&self) -> u64 {
         self.0.iter().take(8).fold(0, |value, byte| value << 8 | u64::from(*byte))
     }
 
-    /// The smallest id that Raft would call `raft_id`.
+    /// Returns the smallest node ID with the given Raft ID.
     pub(crate) fn first_with_raft_id(raft_id: u64) -> Self {
         let mut bytes = [0; 20];
         bytes[..8].copy_from_slice(&raft_id.to_be_bytes());
@@ -139,17 +136,15 @@ macro_rules! number {
 }
 
 number! {
-    /// Counts the changes of the cluster that a client could notice: ownership
-    /// of slots, leaders, nodes and their addresses.
+    /// Counts client-visible cluster changes: slot ownership, leaders, nodes and their addresses.
     Epoch
 }
 number! {
-    /// A Raft term of one shard; terms of different shards do not compare.
+    /// A Raft term of one shard. Terms of different shards are not comparable.
     Term
 }
 
 impl Epoch {
-    /// The epoch after this one.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)

@@ -1,18 +1,16 @@
-//! What a node has heard about leaders ahead of the topology group.
+//! Leader information that a node receives before the topology group commits it.
 //!
-//! A new leader proposes [`SetLeader`](crate::Change::SetLeader) to the
-//! topology group and, because that takes a round trip more than a failover can
-//! spare, also tells every node directly. Such hearsay is kept here, outside
-//! the replicated record, and a reader weighs the two by term. A shard's own
-//! members need neither: their Raft group tells them, and tells them too when
-//! a leader has been lost.
+//! A new leader proposes [`SetLeader`](crate::Change::SetLeader) to the topology group. Because
+//! that would add a round trip to every failover, it also notifies every node directly. These hints
+//! are kept here, outside the replicated state, and readers use whichever has the higher term.
+//! Members of the shard itself learn the leader, and its loss, from their own Raft group.
 
 use alloc::collections::BTreeMap;
 
 use crate::id::{NodeId, ShardId, Term};
 use crate::topology::{Shard, Topology};
 
-/// The newest that was heard of each shard's leader.
+/// The most recent leader hint for each shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaderHints {
     heard: BTreeMap<ShardId, Hint>,
@@ -25,13 +23,13 @@ struct Hint {
 }
 
 impl LeaderHints {
-    /// Notes who leads a shard. `false` if that is news of an older term.
+    /// Records a shard's leader. Returns `false` if a hint with a higher term exists.
     pub fn note(&mut self, shard: ShardId, leader: NodeId, term: Term) -> bool {
         self.hear(shard, Hint { term, leader: Some(leader) })
     }
 
-    /// Notes that a shard has no leader that we know of in `term`, which its
-    /// members may find out from their group. `false` as above.
+    /// Records that a shard has no known leader in `term`, as its members can learn from their Raft
+    /// group. Returns `false` if a hint with a higher term exists.
     pub fn lost(&mut self, shard: ShardId, term: Term) -> bool {
         self.hear(shard, Hint { term, leader: None })
     }
@@ -44,15 +42,15 @@ impl LeaderHints {
         is_news
     }
 
-    /// Who leads a shard, by the newest account of the two; of the same term,
-    /// what was heard counts, because it can also say that the leader is lost.
+    /// Returns the shard's leader according to the hint or the topology, whichever has the higher
+    /// term. The hint wins a tie, because it can also report that the leader was lost.
     pub fn leader_of(&self, shard: &Shard) -> Option<NodeId> {
         let hint = self.heard.get(&shard.id).filter(|hint| hint.term >= shard.term);
         let leader = hint.map_or(shard.leader, |hint| hint.leader);
         leader.filter(|leader| shard.members.contains(leader))
     }
 
-    /// Forgets shards that have left the cluster.
+    /// Drops the hints for shards that are no longer in the topology.
     pub fn retain_known(&mut self, topology: &Topology) {
         self.heard.retain(|shard, _| topology.shard(*shard).is_some());
     }

@@ -1,54 +1,61 @@
-//! What every node of a cluster agrees on: who is in it, where each node is
-//! reached, which shard owns which slots, and who leads each shard.
+//! Replicated cluster metadata: the nodes and their addresses, slot ownership, and the leader of
+//! each shard.
 //!
-//! # The record
+//! # The state machine
 //!
-//! A [`Topology`] is the state machine of the *topology group*, a small Raft
-//! group beside the shards' own. Its entries are [`Change`]s, and
-//! [`Topology::apply`] is a function of the record and the change alone, so all
-//! nodes hold the same record at the same index. Up to five nodes vote in that
-//! group and all others learn, so every node can answer `MOVED` and `CLUSTER …`
-//! from its own copy, even in a minority.
+//! A [`Topology`] is the state machine of the *topology group*, a small Raft group separate from
+//! the shard groups. Its log entries are [`Change`]s. [`Topology::apply`] is deterministic, so all
+//! nodes hold the same topology at the same log index. Up to five nodes are voters and all others
+//! are learners, so every node can answer `MOVED` and `CLUSTER …` from its local copy, even in a
+//! minority partition.
 //!
-//! That copy may be old, and nothing here pretends otherwise. It is good enough
-//! to send a client somewhere, since a client that was sent wrongly is sent on;
-//! it is never good enough to *serve* a slot, for which a shard asks its own
-//! log. Two further consequences: identity is an id and never an address, so a
-//! node that comes back elsewhere is the same node; and leaders are recorded
-//! with their term, so an announcement that arrives late is recognised as old.
+//! The local copy may be stale. That is acceptable for redirects, because a misdirected client is
+//! redirected again. It is never sufficient to *serve* a slot: a shard decides that from its own
+//! log. Nodes are identified by ID rather than by address, so a node that restarts at another
+//! address is the same node. Leaders are recorded with their term, so a delayed announcement is
+//! recognized as stale.
 //!
-//! # A cluster's life
+//! # Cluster lifecycle
 //!
-//! A fresh node is a complete cluster: [`Plan::alone`] describes it, one shard
-//! of one node with all slots. `cluster-cli create` makes a [`Plan`] out of
-//! several such nodes with [`Plan::new`] and sends it to each. There it becomes
-//! the first entry of a new topology group, [`Change::form`]. From then on
-//! nodes announce their addresses ([`Change::SetAddress`]) and leaders
-//! themselves ([`Change::SetLeader`]), and slots move as the [`migration`] page
-//! tells. Nodes come by invitation ([`Plan::invitation`]): recorded first
-//! ([`Change::AddNode`], [`Change::AddShard`]), then told. They go for good
-//! ([`Change::RemoveNode`]), and a shard goes with its last node. The record
-//! says who is *meant* to be a member; the leaders of the groups make it so. Each change that a client could notice
-//! advances the [`Epoch`]; a shard carries the epoch of its own last change,
-//! which is what Redis calls its config epoch.
+//! A new node is a complete cluster: [`Plan::single_node`] describes one shard with one node that
+//! owns all slots. `cluster-cli create` builds a [`Plan`] from several such nodes with
+//! [`Plan::new`] and sends it to each of them, where it becomes the first entry of a new topology
+//! group ([`Change::form`]). After that, nodes announce their addresses ([`Change::SetAddress`]),
+//! leaders announce their election ([`Change::SetLeader`]), and slots move as described in
+//! [`migration`].
 //!
-//! Because a failover must not wait for two Raft groups in a row, leaders are
-//! also announced directly; such news is kept apart from the record, in
-//! [`LeaderHints`], and weighed against it by term.
+//! A node joins by invitation ([`Plan::invitation`]): it is recorded first ([`Change::AddNode`],
+//! [`Change::AddShard`]) and notified afterwards. Removal is permanent ([`Change::RemoveNode`]),
+//! and a shard is removed with its last node. The topology holds the *desired* membership; the
+//! leader of each Raft group reconciles its configuration with it.
 //!
-//! # What is read from it
+//! Every client-visible change advances the [`Epoch`]. Each shard stores the epoch of its own last
+//! change, which Redis calls the config epoch.
 //!
-//! - [`Routing::decide`]: where the command for a slot goes, on the hot path.
-//! - [`View`]: the texts and structures of `CLUSTER NODES`, `SLOTS`, `SHARDS`,
-//!   `INFO`, `REPLICAS` and `LINKS`, to the byte as clients expect them.
-//! - [`Topology::node_by_raft_id`]: the address book of the bus.
+//! A failover must not wait for two Raft groups in sequence, so new leaders also notify all nodes
+//! directly. These notifications are kept outside the replicated state, in [`LeaderHints`], and the
+//! higher term wins.
 //!
-//! # What is absent
+//! # Queries
 //!
-//! No clock, no randomness, no file and no socket: ids are drawn and times are
-//! read by whoever calls, which `#![no_std]` makes hard to forget. No RESP
-//! either; the server writes what is returned here. And nobody here moves any
-//! data.
+//! - [`Routing::route`] routes a command by slot. It is on the hot path.
+//! - [`View`] produces the replies to `CLUSTER NODES`, `SLOTS`, `SHARDS`, `INFO`, `REPLICAS` and
+//!   `LINKS` in Redis's exact format.
+//! - [`Topology::node_by_raft_id`] resolves peer addresses for the cluster bus.
+//!
+//! # Scope
+//!
+//! The crate is `no_std` and has no clock, randomness or I/O: callers supply IDs and timestamps. It
+//! does not encode RESP and does not transfer data.
+//!
+//! # Example
+//!
+//! ```
+//! use quoris_topology::key_slot;
+//!
+//! // Keys with the same hash tag map to the same slot.
+//! assert_eq!(key_slot(b"{user:1}:name"), key_slot(b"{user:1}:email"));
+//! ```
 
 #![no_std]
 

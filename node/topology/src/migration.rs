@@ -1,10 +1,8 @@
-//! Moving slots from one shard to another, as the topology sees it.
+//! The slot migration state machine, as recorded in the topology.
 //!
-//! A migration is a job with a name, a set of slots, a source and a target. The
-//! topology group does not move a byte: it is the one place where a job is
-//! begun, where its outcome is decided, and where anybody can look up what has
-//! become of it. Three logs take part, and each says only what it alone can
-//! know:
+//! A migration is a job with an ID, a set of slots, a source shard and a target shard. The topology
+//! group transfers no data. It starts the job, decides its outcome and stores its status. Three
+//! logs are involved, and each records only what it is the authority for:
 //!
 //! ```text
 //!  topology   Started ───── attempt 1, 2, … ──────▶ Moved ──────▶ (settled)
@@ -15,39 +13,34 @@
 //!             sends keys with     clients wait, the   waiting clients get
 //!             their values        rest is sent        MOVED
 //!
-//!  target     Stage: what arrives is kept out of      Serve
-//!             sight, in the target's own log
+//!  target     Stage: incoming keys are stored in      Serve
+//!             the target's log, hidden from clients
 //! ```
 //!
-//! **An attempt** is one leader of the source that sends the slots from their
-//! beginning to their end. What it has sent and what has changed since is in
-//! its memory only; so whoever leads the source and does not carry the attempt
-//! that the record names begins the next one ([`Step::Begin`]). That is all that
-//! a failover costs, and it needs no agreement with the one before: everything
-//! that an attempt does carries its number, and what is of an older one has no
-//! effect any more.
+//! **Attempts.** In an attempt, one source leader transfers the slots from start to finish. It
+//! tracks what it has sent, and what has changed since, only in memory. A source leader that is not
+//! running the recorded attempt therefore starts the next one ([`Step::Begin`]). That is the whole
+//! cost of a failover, and it needs no coordination with the previous leader: every action carries
+//! its attempt number, and actions of older attempts are ignored.
 //!
-//! **The decision** is one entry, [`Step::Move`], in which owner and epoch
-//! change. The source's leader proposes it once two facts are true: its shard has
-//! *sealed* the slots for this attempt, and the target's leader has confirmed that
-//! it has staged them and that everything up to the seal, which may be nothing,
-//! is committed in its shard. Both stay true until
-//! the job is decided or the next attempt begins, and then the decision is refused;
-//! so it does no harm if it is proposed late, or twice, or by a leader that has
-//! been deposed meanwhile.
+//! **The decision** is a single entry, [`Step::Move`], which changes the owner and the epoch. The
+//! source leader proposes it when two conditions hold: its shard has *sealed* the slots for this
+//! attempt, and the target leader has confirmed that it has staged them and that all data up to the
+//! seal (possibly none) is committed in its shard. Both conditions hold until the job is decided or
+//! the next attempt starts, and after that the decision is rejected. It is therefore safe to
+//! propose it late, twice, or from a deposed leader.
 //!
-//! **Settled.** Each side then cleans up in its own log and reports it. The slots
-//! of a job that has moved them may take part in another one when both have.
+//! **Settling.** Each side then cleans up through its own log and reports that. Migrated slots can
+//! be part of another job once both sides have settled.
 //!
-//! What a leader has to do about a job follows from this record and from what its
-//! shard's own log says: [`Migration::source_duty`] and [`Migration::target_duty`]
-//! are the whole of what a new one must know. `tests/migration.rs` explores
-//! everything that can happen to both, in small worlds.
+//! A leader's next action follows from this record and from its own shard's log, so
+//! [`Migration::source_action`] and [`Migration::target_action`] are all that a new leader needs.
+//! `tests/migration.rs` checks them exhaustively on a small model.
 //!
-//! A caveat: the record does not entitle anyone to serve a slot. A shard
-//! serves what its *own log* says that it serves, because its copy of the topology
-//! may be old. Between `Moved` and the target's `Serve` nobody serves the slots;
-//! that is the price of never having two who do.
+//! This record does not authorize a shard to serve a slot. A shard serves only what its *own log*
+//! assigns to it, because its copy of the topology may be stale. Between `Moved` and the target's
+//! `Serve`, no shard serves the slots. That gap guarantees that two shards never serve them at
+//! once.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -58,52 +51,49 @@ use serde::{Deserialize, Serialize};
 use crate::id::{JobId, ShardId};
 use crate::slot::{Slot, SlotRange};
 
-/// The longest reason that is recorded, in bytes.
+/// Longer values of [`Migration::reason`] are truncated to this length.
 pub const REASON_BYTES_MAX: usize = 200;
 
-/// What somebody asks to be moved.
+/// The parameters of a migration to start.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Order {
-    /// The name of the job, drawn by whoever proposes it so that a retry is recognised.
+    /// Chosen by the proposer, which makes retries idempotent.
     pub id: JobId,
-    /// What moves.
     pub slots: Vec<SlotRange>,
-    /// The owner so far.
+    /// The source shard.
     pub from: ShardId,
-    /// The owner to be.
+    /// The target shard.
     pub to: ShardId,
 }
 
-/// One job.
+/// The replicated state of one migration job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Migration {
-    /// Its name.
     pub id: JobId,
-    /// What moves, ascending and without neighbours that could be joined.
+    /// The slots to migrate, as sorted and merged ranges.
     pub slots: Vec<SlotRange>,
-    /// The shard that owned the slots when the job began.
+    /// The source shard, which owned the slots when the job started.
     pub from: ShardId,
-    /// The shard that is to own them.
+    /// The target shard.
     pub to: ShardId,
-    /// How far it is.
     pub phase: Phase,
-    /// Nothing is sent until somebody says so.
+    /// While set, the source sends no data.
     pub is_paused: bool,
-    /// Counts the attempts; 0 before the first.
+    /// The current attempt number, or 0 before the first attempt.
     pub attempt: u32,
-    /// By what the leader that carries the attempt recognises it as its own.
+    /// A random token by which a source leader recognizes the current attempt as its own.
     pub carrier: u64,
-    /// Why the attempt before this one, or the job, has ended early; empty if there is nothing to say.
+    /// Why the previous attempt or the job ended early. May be empty.
     pub reason: String,
-    /// When it began, in milliseconds since the Unix epoch.
+    /// Start time, as Unix time in milliseconds.
     pub started_ms: u64,
-    /// When it was decided; 0 before that.
+    /// Decision time, as Unix time in milliseconds, or 0 while undecided.
     pub ended_ms: u64,
-    /// Keys that were moved.
+    /// The number of keys migrated. Set by the decision.
     pub keys: u64,
-    /// Bytes that were sent in the attempt that moved them.
+    /// The number of bytes sent by the successful attempt.
     pub bytes: u64,
     /// The source has cleaned up after the outcome.
     pub source_settled: bool,
@@ -111,48 +101,48 @@ pub struct Migration {
     pub target_settled: bool,
 }
 
-/// How far a job is.
+/// The outcome of a job so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// The source owns the slots and sends them.
+    /// The source still owns the slots and is transferring them.
     Started,
-    /// The target owns the slots, for good.
+    /// Final: the target owns the slots.
     Moved,
-    /// The source keeps the slots, for good.
+    /// Final: the source keeps the slots.
     Cancelled,
 }
 
-/// What a change may do to a job.
+/// A state transition of a job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Step {
-    /// A leader of the source begins an attempt.
+    /// A source leader starts a new attempt.
     Begin {
-        /// One more than the attempt that the record has.
+        /// Must be the recorded attempt number plus one.
         attempt: u32,
-        /// Drawn at random.
+        /// A random token; see [`Migration::carrier`].
         carrier: u64,
-        /// Why the one before has ended.
+        /// Why the previous attempt ended.
         reason: String,
     },
-    /// Decide for the target.
+    /// Transfers ownership to the target.
     Move {
-        /// The attempt that has brought everything there.
+        /// The attempt that completed the transfer.
         attempt: u32,
-        /// How many keys it has moved.
+        /// The number of keys migrated.
         keys: u64,
-        /// How many bytes it has sent.
+        /// The number of bytes sent.
         bytes: u64,
     },
-    /// Decide for the source.
+    /// Cancels the job. The source keeps the slots.
     Cancel {
-        /// Why; empty if somebody just wanted it.
+        /// Empty if the job was cancelled on request.
         reason: String,
     },
-    /// Send nothing more for now.
+    /// Suspends the transfer.
     Pause,
-    /// Go on.
+    /// Resumes a paused transfer.
     Resume,
 }
 
@@ -160,71 +150,68 @@ pub enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Side {
-    /// The shard the slots come from.
     Source,
-    /// The shard the slots go to.
     Target,
 }
 
-/// What a shard's own log says about the slots of a job, for that job.
+/// The state of a job's slots according to a shard's own log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mark {
-    /// Nothing: the log has never heard of the job, or has done with it.
+    /// The shard has not seen the job, or has finished with it.
     None,
-    /// They are sealed for this attempt.
+    /// The source has sealed the slots for this attempt.
     Sealed(u32),
-    /// They are staged for this attempt.
+    /// The target is staging the slots for this attempt.
     Staged(u32),
 }
 
-/// What the source's leader does about a job.
+/// The source leader's next action for a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SourceDuty {
-    /// Nothing: the log knows of a later attempt, so this record is an old one.
+    /// Wait: the shard's log has a later attempt, so the local topology is stale.
     Wait,
-    /// Begin the next attempt.
+    /// Start the next attempt.
     Begin,
-    /// Carry on with the attempt that it has begun.
+    /// Continue the attempt that this leader started.
     Carry,
-    /// Serve the slots again that are sealed for an attempt that is over.
+    /// Resume serving slots that were sealed for an attempt that has ended.
     Unseal,
-    /// Delete the slots, which are served elsewhere.
+    /// Delete the slots' keys, which the target now owns.
     Drop,
-    /// Report that everything is cleaned up.
+    /// Report that cleanup is complete.
     Settle,
-    /// Nothing any more.
     Rest,
 }
 
-/// What the target's leader does about a job.
+/// The target leader's next action for a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetDuty {
-    /// Nothing: there is no attempt yet, or the log knows of a later one, and this record is old.
+    /// Wait: no attempt has started, or the shard's log has a later one and the local topology is
+    /// stale.
     Wait,
-    /// Empty the staging area for the attempt, which is a new one.
+    /// Reset the staging area for a new attempt.
     Stage,
-    /// Keep what arrives.
+    /// Keep storing incoming chunks.
     Keep,
-    /// Serve the slots from now on.
+    /// Start serving the slots.
     Serve,
     /// Delete the staging area.
     Discard,
-    /// Report that everything is cleaned up.
+    /// Report that cleanup is complete.
     Settle,
-    /// Nothing any more.
     Rest,
 }
 
-/// Why a step does not follow.
+/// The reason why a [`Step`] is not valid in a job's current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Misstep {
-    /// The outcome is known, and is another one.
+    /// The job already has a different outcome.
     Decided(Phase),
-    /// The step is of an attempt that is not the current or next one.
+    /// The step belongs to the wrong attempt. Holds the current attempt number.
     Attempt(u32),
 }
 
-/// In lower case, as `jobs` shows it.
+/// Formats the phase in lowercase, as `cluster-cli jobs` prints it.
 impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -236,7 +223,7 @@ impl fmt::Display for Phase {
 }
 
 impl Migration {
-    /// A job that begins now; `slots` are those of the order in their normal form.
+    /// Creates a job. `slots` must be the slots of `spec` as sorted and merged ranges.
     pub fn new(order: &Order, slots: Vec<SlotRange>, started_ms: u64) -> Self {
         Self {
             id: order.id,
@@ -257,12 +244,11 @@ impl Migration {
         }
     }
 
-    /// Every slot that moves, ascending.
+    /// Iterates over the job's slots in ascending order.
     pub fn slots(&self) -> impl Iterator<Item = Slot> {
         self.slots.iter().flat_map(|range| range.slots())
     }
 
-    /// How many slots move.
     pub fn slot_count(&self) -> u32 {
         self.slots.iter().map(|range| u32::from(range.slot_count())).sum()
     }
@@ -272,23 +258,24 @@ impl Migration {
         self.phase != Phase::Started
     }
 
-    /// Whether both sides have cleaned up, so that the job is history.
+    /// Whether the job is decided and both sides have cleaned up.
     pub fn is_settled(&self) -> bool {
         self.is_decided() && self.source_settled && self.target_settled
     }
 
-    /// Whether its slots may not take part in another job. Those of a cancelled one may as soon as
-    /// the source serves them again: whatever is left of them at the target is removed when they come
-    /// there again.
+    /// Whether the job prevents its slots from being part of another job. A cancelled job releases
+    /// them as soon as the source serves them again; keys left at the target are deleted when the
+    /// slots are next migrated there.
     pub fn binds_slots(&self) -> bool {
         let is_free = self.phase == Phase::Cancelled && self.source_settled;
         !(is_free || self.is_settled())
     }
 
-    /// Takes a step. `false` if it was taken before.
+    /// Applies a step. Returns `false` if it was already applied.
     ///
     /// # Errors
-    /// If it does not follow from how far the job is. Then nothing has changed.
+    /// Returns an error, and leaves the job unchanged, if the step is not valid in the current
+    /// state.
     pub fn take(&mut self, step: Step, at_ms: u64) -> Result<bool, Misstep> {
         match (self.phase, step) {
             (Phase::Started, Step::Begin { attempt, carrier, reason }) => {
@@ -330,8 +317,8 @@ impl Migration {
         self.is_paused = false;
     }
 
-    /// Notes that `side` has cleaned up. `false` if it had not to, or had
-    /// already: before the outcome there is nothing to clean up.
+    /// Records that `side` has cleaned up. Returns `false` if that was already recorded or the job
+    /// is undecided.
     pub fn settle(&mut self, side: Side) -> bool {
         let is_decided = self.is_decided();
         let settled = match side {
@@ -343,8 +330,8 @@ impl Migration {
         changes
     }
 
-    /// What the source's leader has to do now, given what its shard's log says. `carries`: it has
-    /// begun the attempt of the record itself, and knows what has been sent.
+    /// Returns the source leader's next action, given the state in its shard's log. `owns_attempt`
+    /// means that this leader started the recorded attempt and knows what it has sent.
     pub fn source_duty(&self, mark: Mark, carries: bool) -> SourceDuty {
         match (self.phase, mark) {
             (Phase::Started, Mark::Sealed(attempt)) if attempt < self.attempt => SourceDuty::Unseal,
@@ -358,7 +345,7 @@ impl Migration {
         }
     }
 
-    /// What the target's leader has to do now, given what its shard's log says.
+    /// Returns the target leader's next action, given the state in its shard's log.
     pub fn target_duty(&self, mark: Mark) -> TargetDuty {
         match (self.phase, mark) {
             (Phase::Started, Mark::Staged(attempt)) if attempt == self.attempt => TargetDuty::Keep,
@@ -453,7 +440,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is proposed, and however often: the outcome, once there, stays.
+        /// No sequence of steps changes the outcome of a decided job.
         #[test]
         fn an_outcome_is_final(steps in prop::collection::vec((0_u8..5, 0_u32..4), 0..40)) {
             let mut job = fresh();

@@ -1,4 +1,4 @@
-//! What the cluster knows about one node.
+//! Node records and their addresses.
 
 use alloc::string::String;
 use core::fmt;
@@ -12,10 +12,9 @@ use crate::id::{NodeId, ShardId};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
-    /// Who it is, for good.
     pub id: NodeId,
-    /// Where peers and clients reach it: an IP address or a name. Empty only
-    /// on a node that has never been told its own address, as in Redis.
+    /// The IP address or DNS name at which peers and clients reach the node. As in Redis, it is
+    /// empty until the node has learned its own address.
     pub host: String,
     /// `cluster-announce-hostname`, which clients may be shown instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -27,14 +26,13 @@ pub struct Node {
     /// RESP port with TLS; 0 if it has none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub tls_port: u16,
-    /// `cluster-zone`: what it shares the fate of, a building or a rack.
+    /// `cluster-zone`: the node's failure domain, such as a data center or a rack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The one shard it belongs to.
     pub shard: ShardId,
 }
 
-/// The part of a [`Node`] that may change over its life.
+/// The mutable part of a [`Node`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Address {
@@ -60,7 +58,7 @@ fn is_zero(port: &u16) -> bool {
     *port == 0
 }
 
-/// `cluster-preferred-endpoint-type`: what a client is told to connect to.
+/// `cluster-preferred-endpoint-type`: the kind of address that is advertised to clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum EndpointType {
     /// The address that peers use.
@@ -68,11 +66,11 @@ pub enum EndpointType {
     Ip,
     /// The announced hostname, or `?` for a node without one.
     Hostname,
-    /// Nothing: the client reuses the host that it has dialled.
+    /// An empty host: the client reuses the host of its current connection.
     UnknownEndpoint,
 }
 
-/// A text that is not one of `ip`, `hostname`, `unknown-endpoint`.
+/// The error returned when a string is not `ip`, `hostname` or `unknown-endpoint`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadEndpointType;
 
@@ -107,7 +105,6 @@ impl EndpointType {
 }
 
 impl Node {
-    /// The changeable part, copied.
     pub fn address(&self) -> Address {
         Address {
             host: self.host.clone(),
@@ -130,7 +127,7 @@ impl Node {
         self.hostname.as_deref().filter(|name| !name.is_empty())
     }
 
-    /// The host part of what a client is told, as in `MOVED`.
+    /// Returns the host that is advertised to clients, for example in `MOVED`.
     pub fn endpoint(&self, preferred: EndpointType) -> &str {
         match preferred {
             EndpointType::Ip => &self.host,
@@ -139,8 +136,8 @@ impl Node {
         }
     }
 
-    /// The port for a client that came with or without TLS; the other one if
-    /// the node has only that.
+    /// Returns the TLS or plaintext client port. Falls back to the other one if the node has only
+    /// one.
     pub fn client_port(&self, tls: bool) -> u16 {
         let (wanted, other) =
             if tls { (self.tls_port, self.port) } else { (self.port, self.tls_port) };
@@ -148,20 +145,19 @@ impl Node {
     }
 }
 
-/// Why an address cannot be recorded.
+/// The reason why an [`Address`] is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BadAddress {
-    /// The host is missing.
     EmptyHost,
-    /// The host would break the lines of `CLUSTER NODES`.
+    /// The host is too long or contains characters that would corrupt `CLUSTER NODES` output.
     BadHost,
-    /// The announced hostname is not one in Redis's sense.
+    /// The announced hostname violates Redis's hostname rules.
     BadHostname,
-    /// The zone would break lines, or is too long for one.
+    /// The zone is empty, too long or contains a disallowed character.
     BadZone,
-    /// Neither a plain nor a TLS port, or both the same.
+    /// The plaintext and TLS ports are equal, which includes both being 0.
     BadPort,
-    /// The bus has no port, or one that clients use.
+    /// The bus port is 0 or equals a client port.
     BadBusPort,
 }
 
@@ -170,14 +166,14 @@ impl fmt::Display for BadAddress {
         f.write_str(match self {
             Self::EmptyHost => "the host is empty",
             Self::BadHost => {
-                "a host has at most 255 visible ASCII characters, none of them ',' or '@'"
+                "a host must be at most 255 visible ASCII characters, excluding ',' and '@'"
             }
             Self::BadHostname => {
                 "Hostnames may only contain alphanumeric characters, hyphens or dots"
             }
-            Self::BadZone => "a zone has 1 to 64 visible ASCII characters, none of them ',' or '@'",
+            Self::BadZone => "a zone must be 1 to 64 visible ASCII characters, excluding ',' and '@'",
             Self::BadPort => "port and tls_port are the same, or both 0",
-            Self::BadBusPort => "bus_port must not be 0, and not a port that clients use",
+            Self::BadBusPort => "bus_port must not be 0 or equal to a client port",
         })
     }
 }
@@ -185,10 +181,10 @@ impl fmt::Display for BadAddress {
 impl core::error::Error for BadAddress {}
 
 impl Address {
-    /// Checks that every text and number can be recorded and shown.
+    /// Validates the host, hostname, zone and ports.
     ///
     /// # Errors
-    /// The first thing wrong with it.
+    /// Returns the first violation found.
     pub fn check(&self) -> Result<(), BadAddress> {
         if self.host.is_empty() {
             return Err(BadAddress::EmptyHost);
@@ -196,7 +192,8 @@ impl Address {
         self.check_unless_unknown()
     }
 
-    /// The same for a node that may not know its own host yet.
+    /// Like [`check`](Self::check), but allows an empty host for a node that does not know its
+    /// address yet.
     pub(crate) fn check_unless_unknown(&self) -> Result<(), BadAddress> {
         let visible = |byte: u8| byte.is_ascii_graphic() && byte != b',' && byte != b'@';
         if self.host.len() > 255 || !self.host.bytes().all(visible) {

@@ -1,12 +1,11 @@
-//! Where a command for a slot is to be executed.
+//! Routes a command by its hash slot.
 //!
-//! Invariant: a node never redirects a client to itself. A client would follow
-//! that for ever, and it is what a node would do that has just lost, or not yet
-//! noticed, its own leadership; the answer then is that the leader is unknown.
+//! Invariant: a node never redirects a client to itself, which would make the client loop forever.
+//! That could otherwise happen when a node has just lost leadership or has not yet noticed its
+//! election. In that case the leader is reported as unknown.
 //!
-//! What is decided here is where the *topology* sends a command. Whether this
-//! shard owns the slot, has sealed it or is still staging it is for the shard's
-//! own log to say; see [`migration`](crate::migration).
+//! Routing uses only the *topology*. The shard's own log decides whether it owns the slot, has
+//! sealed it or is still staging it; see [`migration`](crate::migration).
 
 use core::fmt;
 
@@ -16,28 +15,27 @@ use crate::node::{EndpointType, Node};
 use crate::slot::Slot;
 use crate::topology::{Shard, Topology};
 
-/// What to do with a command.
+/// The routing decision for a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route<'a> {
-    /// Execute it here.
+    /// Execute the command on this node.
     Local,
-    /// Answer with this redirection: `-` and its text.
+    /// Reply with a `MOVED` redirect.
     Moved(Moved<'a>),
-    /// The shard that owns the slot has no leader that we know of: let the
-    /// command wait a little, then answer with a retryable error.
+    /// The shard that owns the slot has no known leader. Hold the command briefly, then reply with
+    /// a retryable error.
     LeaderUnknown(ShardId),
-    /// Answer with this error: `-` and its text.
+    /// Reply with a `CLUSTERDOWN` error.
     Down(Down),
 }
 
-/// A redirection; shown as its error text, `MOVED 12182 127.0.0.1:7002`.
+/// A redirect. Displays as its error text, such as `MOVED 12182 127.0.0.1:7002`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moved<'a> {
-    /// The slot asked for.
     pub slot: Slot,
-    /// The host as the client is to be told, possibly `?` or empty.
+    /// The advertised host, which may be `?` or empty.
     pub host: &'a str,
-    /// The port for a client of this kind.
+    /// The TLS or plaintext port, matching the client's connection.
     pub port: u16,
 }
 
@@ -47,7 +45,7 @@ impl fmt::Display for Moved<'_> {
     }
 }
 
-/// Why nobody can execute a command; shown as its error text.
+/// The cause of a `CLUSTERDOWN` error. Displays as the error text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Down {
     /// No shard owns the slot.
@@ -65,7 +63,7 @@ impl fmt::Display for Down {
     }
 }
 
-/// Decides for one node and one kind of client; made once per turn of the loop.
+/// Routes commands for one node and one client transport. Created once per event loop iteration.
 #[derive(Debug, Clone, Copy)]
 pub struct Routing<'a> {
     topology: &'a Topology,
@@ -77,7 +75,7 @@ pub struct Routing<'a> {
 }
 
 impl<'a> Routing<'a> {
-    /// For the node `myself` and clients that came with or without TLS.
+    /// Creates a router for the node `myself`. `tls` selects the port that redirects advertise.
     pub fn new(
         topology: &'a Topology,
         hints: &'a LeaderHints,
@@ -89,16 +87,15 @@ impl<'a> Routing<'a> {
         Self { topology, hints, myself, preferred, tls, is_down: false }
     }
 
-    /// With `cluster-require-full-coverage`: as long as `down` holds, because a
-    /// slot has no owner, no command is executed at all.
+    /// Rejects every command while `down` is true. Used with `cluster-require-full-coverage` when a
+    /// slot has no owner.
     #[must_use]
     pub fn down_if(self, down: bool) -> Self {
         Self { is_down: down, ..self }
     }
 
-    /// Where a command for `slot` goes. `i_am_leader`: this node leads its own
-    /// shard. `readonly`: the connection has said `READONLY` *and* the command
-    /// only reads.
+    /// Routes a command for `slot`. `is_leader` is true if this node leads its own shard.
+    /// `readonly` is true if the connection is in `READONLY` mode *and* the command is read-only.
     pub fn decide(&self, slot: Slot, i_am_leader: bool, readonly: bool) -> Route<'a> {
         let Some(owner) = self.topology.shard_of(slot) else {
             return Route::Down(Down::SlotNotServed);
@@ -122,8 +119,8 @@ impl<'a> Routing<'a> {
         }
     }
 
-    /// By id, or by address: a peer that is recorded where this node is now has
-    /// moved away and not said so yet.
+    /// Compares by ID and by address. A peer recorded at this node's address has moved and not yet
+    /// announced its new one.
     fn is_myself(&self, other: &Node) -> bool {
         self.myself.is_some_and(|myself| {
             let port = |node: &Node| node.client_port(self.tls);

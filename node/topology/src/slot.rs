@@ -1,4 +1,4 @@
-//! Slots: which one a key falls into, and which shard owns each.
+//! Hash slots: the key-to-slot function, slot ranges and the slot ownership map.
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -8,33 +8,32 @@ use core::fmt;
 use crc16::{State, XMODEM};
 use serde::{Deserialize, Serialize};
 
-/// How many slots there are; every Redis Cluster client has this built in.
+/// The number of hash slots, fixed by the Redis Cluster protocol.
 pub const SLOT_COUNT: u16 = 16384;
 
-/// One of the [`SLOT_COUNT`] parts of the key space.
+/// A hash slot number below [`SLOT_COUNT`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
 pub struct Slot(u16);
 
-/// A number that is no slot, or a range that ends before it starts.
+/// The error for an out-of-range slot number or a reversed range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadSlot;
 
 impl fmt::Display for BadSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("slots are 0 to 16383, and a range starts before it ends")
+        f.write_str("a slot must be between 0 and 16383, and a range must not end before it starts")
     }
 }
 
 impl core::error::Error for BadSlot {}
 
 impl Slot {
-    /// The slot of this number, if it is below [`SLOT_COUNT`].
+    /// Returns `None` unless `number` is below [`SLOT_COUNT`].
     pub const fn new(number: u16) -> Option<Self> {
         if number < SLOT_COUNT { Some(Self(number)) } else { None }
     }
 
-    /// Its number, 0 to 16383.
     pub const fn get(self) -> u16 {
         self.0
     }
@@ -60,8 +59,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The slot of a key: CRC16 of the key or, if it has a non-empty part between
-/// the first `{` and the first `}` after it, of that part, modulo 16384.
+/// Returns the hash slot of a key: its CRC16 modulo 16384. If the key has a hash tag (a non-empty
+/// part between the first `{` and the next `}`), only the tag is hashed.
 pub fn key_slot(key: &[u8]) -> Slot {
     Slot(State::<XMODEM>::calculate(hashed_part(key)) % SLOT_COUNT)
 }
@@ -75,7 +74,7 @@ fn hashed_part(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Slots from `start` to `end`, both included. `[0,5460]` in JSON.
+/// An inclusive, non-empty range of slots. Serialized as `[0,5460]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "(Slot, Slot)", into = "(Slot, Slot)")]
 pub struct SlotRange {
@@ -84,38 +83,32 @@ pub struct SlotRange {
 }
 
 impl SlotRange {
-    /// All slots there are.
     pub const ALL: Self = Self { start: Slot(0), end: Slot(SLOT_COUNT - 1) };
 
-    /// The range of these two numbers.
+    /// Creates the inclusive range `start..=end`.
     ///
     /// # Errors
-    /// If one is no slot or `end` lies before `start`.
+    /// Returns an error if either number is not a slot or `end` is less than `start`.
     pub fn new(start: u16, end: u16) -> Result<Self, BadSlot> {
         (Slot::try_from(start)?, Slot::try_from(end)?).try_into()
     }
 
-    /// The first slot.
     pub const fn start(self) -> Slot {
         self.start
     }
 
-    /// The last slot.
     pub const fn end(self) -> Slot {
         self.end
     }
 
-    /// How many slots it has, at least 1.
     pub const fn slot_count(self) -> u16 {
         self.end.0 - self.start.0 + 1
     }
 
-    /// Whether `slot` is one of them.
     pub const fn contains(self, slot: Slot) -> bool {
         self.start.0 <= slot.0 && slot.0 <= self.end.0
     }
 
-    /// Every slot of the range in order.
     pub fn slots(self) -> impl Iterator<Item = Slot> {
         (self.start.0..=self.end.0).map(Slot)
     }
@@ -146,26 +139,24 @@ impl fmt::Display for SlotRange {
     }
 }
 
-/// The owner of every slot, two bytes each: the place of the shard in the
-/// topology's list, so that a lookup costs one load.
+/// Maps each slot to its owner's index in the topology's shard list. A lookup is one array load.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct SlotMap(Box<[u16]>);
 
 const UNOWNED: u16 = u16::MAX;
 
 impl SlotMap {
-    /// The map in which nobody owns anything.
     pub(crate) fn empty() -> Self {
         Self(vec![UNOWNED; usize::from(SLOT_COUNT)].into_boxed_slice())
     }
 
-    /// The place of the owner in the list of shards.
+    /// Returns the owner's index in the shard list.
     pub(crate) fn owner(&self, slot: Slot) -> Option<usize> {
         let place = self.0[usize::from(slot.0)];
         (place != UNOWNED).then_some(usize::from(place))
     }
 
-    /// Gives a slot to the shard at `place`, or to nobody.
+    /// Assigns a slot to the shard at `index`, or unassigns it.
     pub(crate) fn set(&mut self, slot: Slot, place: Option<usize>) {
         let place = place.map_or(UNOWNED, |place| {
             u16::try_from(place).expect("there are fewer shards than slots")
@@ -173,8 +164,8 @@ impl SlotMap {
         self.0[usize::from(slot.0)] = place;
     }
 
-    /// Moves every owner behind `removed` one place down, after the shard
-    /// there, which owns nothing, has left the list.
+    /// Decrements the indexes above `removed` after that shard has been removed from the list.
+    /// Panics if it still owns a slot.
     pub(crate) fn close_gap(&mut self, removed: usize) {
         for place in &mut self.0 {
             assert!(usize::from(*place) != removed, "a shard that owns slots was removed");
@@ -184,8 +175,7 @@ impl SlotMap {
         }
     }
 
-    /// Neighbouring slots of one owner as ranges, in order of slots; unowned
-    /// slots are left out.
+    /// Returns the maximal ranges that have one owner, in slot order. Unowned slots are omitted.
     pub(crate) fn ranges(&self) -> Vec<(SlotRange, usize)> {
         let mut ranges: Vec<(SlotRange, usize)> = Vec::new();
         for slot in SlotRange::ALL.slots() {
@@ -200,13 +190,12 @@ impl SlotMap {
         ranges
     }
 
-    /// How many slots have an owner.
     pub(crate) fn assigned_count(&self) -> u16 {
         self.0.iter().filter(|place| **place != UNOWNED).count() as u16
     }
 }
 
-/// Even without sixteen thousand lines a failed assertion should be readable.
+/// Prints ranges instead of 16384 entries, to keep assertion failures readable.
 impl fmt::Debug for SlotMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ranges = self.ranges();
@@ -214,7 +203,7 @@ impl fmt::Debug for SlotMap {
     }
 }
 
-/// The ranges that cover exactly `slots`, which must ascend.
+/// Returns the sorted, merged ranges that cover exactly `slots`.
 pub(crate) fn to_ranges(slots: impl IntoIterator<Item = Slot>) -> Vec<SlotRange> {
     let mut map = SlotMap::empty();
     slots.into_iter().for_each(|slot| map.set(slot, Some(0)));
@@ -227,7 +216,7 @@ mod tests {
 
     use super::*;
 
-    /// What `CLUSTER KEYSLOT` of Redis 7.0.15 answers.
+    /// The expected values are the `CLUSTER KEYSLOT` replies of Redis 7.0.15.
     #[test]
     fn keys_fall_into_the_slots_that_redis_gives_them() {
         let table: [(&str, u16); 13] = [

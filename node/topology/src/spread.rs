@@ -1,20 +1,21 @@
-//! Leaders spread over machines.
+//! Balances shard leaders across machines.
 //!
-//! A leader does most of its shard's work, and a machine with several nodes may come to run the
-//! leaders of several shards: after a failure the others lead what it led, and go on when it is back.
-//! [`better_leader`] names one change at a time that makes things more even.
+//! A leader does most of its shard's work. A machine that runs several nodes can accumulate
+//! leaders: after it fails, other machines take over its shards and keep them when it returns.
+//! [`next_leader_transfer`] picks one transfer at a time that improves the balance.
 //!
-//! Machines are told apart by their addresses, as far as anybody knows. A change is only worth its while
-//! if the machine that gives has at least two leaders more than the one that takes; so each makes the sum of
-//! the squares smaller, and there can be no end of them, whoever begins.
+//! Machines are identified by host address. A transfer is proposed only if the source machine has
+//! at least two more leaders than the target. Each transfer therefore reduces the sum of squared
+//! leader counts, which guarantees termination.
 
 use alloc::collections::BTreeMap;
 
 use crate::id::{NodeId, ShardId};
 use crate::topology::{Shard, Topology};
 
-/// A leader that should change: of which shard, and who is to lead instead. `leader_of` says who leads
-/// now, and `may_lead` who could. Whoever asks with the same answers is told the same.
+/// Returns the shard whose leadership should be transferred next and its new leader, or `None` if
+/// no transfer helps. `leader_of` gives the current leaders and `may_lead` the eligible nodes. The
+/// result is deterministic, so all nodes with the same inputs agree.
 pub fn better_leader(
     topology: &Topology,
     leader_of: impl Fn(&Shard) -> Option<NodeId>,
@@ -23,7 +24,7 @@ pub fn better_leader(
     let machine = |node: NodeId| topology.node(node).map(|node| node.host.as_str());
     let mut led: BTreeMap<&str, usize> = BTreeMap::new();
     for shard in topology.shards() {
-        // While one is missing, nobody knows where it will be.
+        // Do nothing while a shard has no leader, because its election will change the counts.
         *led.entry(machine(leader_of(shard)?)?).or_default() += 1;
     }
     let count = |node: NodeId| machine(node).map_or(0, |host| led.get(host).copied().unwrap_or(0));

@@ -1,4 +1,4 @@
-//! Texts that clients have given, and that may be any bytes.
+//! Binary-safe strings that can be stored in JSON.
 
 use alloc::format;
 use alloc::string::String;
@@ -7,7 +7,8 @@ use alloc::vec::Vec;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Any bytes. In JSON each of them is a character, which leaves most texts readable.
+/// Arbitrary bytes. Each byte is serialized as one Latin-1 character, which keeps most text
+/// readable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(pub Vec<u8>);
 
@@ -23,7 +24,7 @@ impl<'de> Deserialize<'de> for Text {
         let text = String::deserialize(deserializer)?;
         let bytes = text.chars().map(|letter| {
             u8::try_from(u32::from(letter))
-                .map_err(|_| D::Error::custom(format!("{letter:?} stands for no byte")))
+                .map_err(|_| D::Error::custom(format!("character {letter:?} is outside the byte range")))
         });
         bytes.collect::<Result<_, _>>().map(Text)
     }

@@ -1,10 +1,13 @@
-//! What a node knows about its cluster: the replicated record itself.
+//! The replicated cluster state and its accessors.
 //!
-//! Invariants, asserted whenever a record is decoded: a node is a member of
-//! exactly the shard that it names; every owner in the slot map is a shard of
-//! the list; a shard has members; a leader is a member; no slot takes part in
-//! two jobs; no shard has functions that are not recorded yet; nobody who has
-//! left is there.
+//! These invariants are checked whenever a snapshot is decoded:
+//!
+//! - A node is a member of exactly the shard that its record names.
+//! - Every owner in the slot map is in the shard list.
+//! - Every shard has members, and its leader is one of them.
+//! - No slot is part of two migrations.
+//! - No shard's function version is newer than the cluster's.
+//! - No removed node is listed.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -21,16 +24,15 @@ use crate::plan::Plan;
 use crate::slot::{Slot, SlotMap, SlotRange};
 use crate::users::Users;
 
-/// How many finished jobs are remembered.
+/// The number of finished migration jobs kept as history.
 pub const FINISHED_JOBS_MAX: usize = 64;
 
-/// One shard.
+/// A shard's membership, leader and versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shard {
-    /// Its name.
     pub id: ShardId,
-    /// Its nodes, in the order in which they joined.
+    /// The members, in the order in which they joined.
     pub members: Vec<NodeId>,
     /// The last leader that announced itself, if it is still a member.
     pub leader: Option<NodeId>,
@@ -38,25 +40,26 @@ pub struct Shard {
     pub term: Term,
     /// The cluster's epoch when this shard's leader or slots last changed.
     pub config_epoch: Epoch,
-    /// The number of the record of [functions](Topology::functions) that it has; 0 for none.
+    /// The version of the [function libraries](Topology::functions) that the shard has loaded; 0
+    /// for none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub function_version: u64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "it is what the serializer passes")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
 impl Shard {
-    /// Who is shown as the master: the leader or, before there has been one,
-    /// the member that forms the group and is likely to lead it.
+    /// Returns the node to report as master: the leader or, if none is recorded, the first member,
+    /// which bootstraps the group and is likely to be elected.
     pub fn nominal_leader(&self) -> Option<NodeId> {
         self.leader.or_else(|| self.members.first().copied())
     }
 
-    /// Whether it has ever had a leader. Before that, nobody knows whether the
-    /// node that is to found it ever will.
+    /// Whether the shard has ever had a leader. Until then, it is unknown whether its first node
+    /// will bootstrap the group.
     pub fn has_begun(&self) -> bool {
         self.term > Term(0)
     }
@@ -64,7 +67,7 @@ impl Shard {
 
 /// The state of the topology group: everything that all nodes agree on.
 ///
-/// Changed by [`Topology::apply`] only.
+/// Only [`Topology::apply`] modifies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
     pub(crate) cluster: Option<ClusterId>,
@@ -88,7 +91,7 @@ impl Default for Topology {
 }
 
 impl Topology {
-    /// Before the first change: no cluster, no nodes, no owners.
+    /// Returns the empty state before the first change.
     pub fn unformed() -> Self {
         Self {
             cluster: None,
@@ -106,8 +109,8 @@ impl Topology {
         }
     }
 
-    /// What a valid plan describes. The shards get the epochs from 1 on, as
-    /// the masters of a new Redis Cluster do.
+    /// Builds the topology that a valid plan describes. Shards get consecutive config epochs
+    /// starting at 1, like the masters of a new Redis Cluster.
     pub fn of_plan(plan: &Plan) -> Self {
         let mut topology = Self::unformed();
         topology.cluster = Some(plan.cluster_id);
@@ -130,34 +133,32 @@ impl Topology {
         topology
     }
 
-    /// The cluster, once there is one.
+    /// Returns `None` until the cluster is formed.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.cluster
     }
 
-    /// Counts the changes that clients could notice.
+    /// Returns the number of client-visible changes; see [`Epoch`].
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// All nodes, by id.
+    /// Iterates over all nodes in ID order.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = &Node> {
         self.nodes.values()
     }
 
-    /// The node of this id.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.get(&id)
     }
 
-    /// The node that Raft knows by this number.
     pub fn node_by_raft_id(&self, raft_id: u64) -> Option<&Node> {
         let (_, node) = self.nodes.range(NodeId::first_with_raft_id(raft_id)..).next()?;
         (node.id.raft_id() == raft_id).then_some(node)
     }
 
-    /// Whether Raft knew a node by this number that has left for good. What such a
-    /// node has promised, its successors cannot know; so no other gets its number.
+    /// Whether a node with this Raft ID was permanently removed. The ID is never reused, because a
+    /// new node would not know the votes and acknowledgments of the old one.
     pub fn was_removed(&self, raft_id: u64) -> bool {
         let mut later = self.removed.range(NodeId::first_with_raft_id(raft_id)..);
         later.next().is_some_and(|node| node.raft_id() == raft_id)
@@ -173,12 +174,11 @@ impl Topology {
         &self.shards
     }
 
-    /// The shard of this id.
     pub fn shard(&self, id: ShardId) -> Option<&Shard> {
         self.shards.iter().find(|shard| shard.id == id)
     }
 
-    /// The shard that this node is a member of.
+    /// Returns the shard that the node is a member of.
     pub fn home_of(&self, node: NodeId) -> Option<&Shard> {
         self.shard(self.node(node)?.shard)
     }
@@ -188,65 +188,64 @@ impl Topology {
         self.slots.owner(slot).map(|place| &self.shards[place])
     }
 
-    /// Which shard owns which slots, as ranges in order of slots; unowned
-    /// slots are left out. Walks the whole map.
+    /// Iterates over the owned slot ranges and their owners, in slot order. Scans the whole slot
+    /// map.
     pub fn slot_ranges(&self) -> impl Iterator<Item = (SlotRange, &Shard)> {
         self.slots.ranges().into_iter().map(|(range, place)| (range, &self.shards[place]))
     }
 
-    /// The slots of one shard. Walks the whole map.
+    /// Returns the slots of one shard. Scans the whole slot map.
     pub fn slots_of(&self, shard: ShardId) -> Vec<SlotRange> {
         let owned = self.slot_ranges().filter(|(_, owner)| owner.id == shard);
         owned.map(|(range, _)| range).collect()
     }
 
-    /// How many slots have an owner.
     pub fn assigned_slot_count(&self) -> u16 {
         self.slots.assigned_count()
     }
 
-    /// The nodes that are meant to vote in the topology group.
+    /// Returns the desired voters of the topology group.
     pub fn voters(&self) -> &[NodeId] {
         &self.voters
     }
 
-    /// The jobs that are not settled, oldest first.
+    /// Returns the jobs that are not yet settled, oldest first.
     pub fn migrations(&self) -> &[Migration] {
         &self.migrations
     }
 
-    /// The last [`FINISHED_JOBS_MAX`] jobs that are, oldest first.
+    /// Returns the last [`FINISHED_JOBS_MAX`] settled jobs, oldest first.
     pub fn finished_migrations(&self) -> &[Migration] {
         &self.finished
     }
 
-    /// The libraries that all shards are to have, once somebody has changed them.
+    /// Returns the cluster's function libraries, or `None` if they were never changed.
     pub fn functions(&self) -> Option<&Functions> {
         self.functions.as_deref()
     }
 
-    /// The number of that record; 0 for none.
+    /// Returns the version of the function libraries; 0 for none.
     pub fn function_version(&self) -> u64 {
         self.functions().map_or(0, |functions| functions.version)
     }
 
-    /// The users, once somebody has changed them.
+    /// Returns the cluster's ACL users, or `None` if they were never changed.
     pub fn users(&self) -> Option<&Arc<Users>> {
         self.users.as_ref()
     }
 
-    /// The number of that record; 0 for none.
+    /// Returns the version of the ACL users; 0 for none.
     pub fn user_version(&self) -> u64 {
         self.users().map_or(0, |users| users.version)
     }
 
-    /// The job that a slot takes part in.
+    /// Returns the job that currently locks the slot.
     pub fn migration_of(&self, slot: Slot) -> Option<&Migration> {
         let mut binding = self.migrations.iter().filter(|job| job.binds_slots());
         binding.find(|job| job.slots.iter().any(|range| range.contains(slot)))
     }
 
-    /// The job of this name, whether it is over or not.
+    /// Looks up an active or finished job.
     pub fn migration(&self, id: JobId) -> Option<&Migration> {
         self.migrations.iter().chain(&self.finished).find(|job| job.id == id)
     }

@@ -1,12 +1,12 @@
-//! The users of the cluster and what they may do.
+//! The cluster-wide ACL users.
 //!
-//! That is a matter of all nodes: a user who is refused by one and served by another is not refused. So
-//! users stand in the topology. Their rules are texts that mean nothing here; a node works out what a
-//! user is to be, and names the number of the change that it makes, which is refused if somebody was
-//! faster.
+//! Access control is only effective if every node enforces the same rules, so users are stored in
+//! the topology. Their rules are opaque strings here. A node computes a user's new rules and
+//! proposes them with the next version; the change is rejected if another one got there first
+//! (compare-and-swap).
 //!
-//! Nodes may know further users from their own configuration. Who was removed is remembered, so that a
-//! configuration does not bring them back.
+//! Nodes may define additional users in their own configuration. Deleted users leave tombstones, so
+//! that a configuration file does not bring them back.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -15,44 +15,44 @@ use serde::{Deserialize, Serialize};
 
 use crate::text::Text;
 
-/// How many of those that were removed are remembered.
+/// The number of tombstones kept for deleted users.
 pub const REMOVED_USERS_MAX: usize = 1024;
-/// What names and rules of all users may take, in bytes.
+/// The limit on the total size of all user names and rules.
 pub const USERS_BYTES_MAX: usize = 8 << 20;
 
-/// The users, as of one change.
+/// One version of the cluster's ACL users.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Users {
-    /// Counts the changes, from 1 on.
+    /// Starts at 1 and increases by one with each change.
     pub version: u64,
-    /// Their rules, by name.
+    /// ACL rules by user name.
     pub rules: BTreeMap<Text, Text>,
-    /// Who was removed last, oldest first.
+    /// Tombstones of recently deleted users, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<Text>,
 }
 
-/// A change of users: all of it happens, or nothing.
+/// An atomic change to the ACL users.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UserChange {
-    /// The number that it makes.
+    /// The version that this change creates: the current one plus one.
     pub version: u64,
-    /// Names with their rules, new or not.
+    /// Users to create or replace, as names and rules.
     pub set: Vec<(Text, Text)>,
-    /// Names of those who go.
+    /// Names of the users to delete.
     pub removed: Vec<Text>,
 }
 
 impl Users {
-    /// Whether it is the case already that a change asks for.
+    /// Whether the change is already in effect.
     pub(crate) fn reflect(&self, change: &UserChange) -> bool {
         change.set.iter().all(|(name, rules)| self.rules.get(name) == Some(rules))
             && change.removed.iter().all(|name| self.removed.contains(name))
     }
 
-    /// Makes a change, whatever its number.
+    /// Applies a change without checking its version.
     pub(crate) fn change(&mut self, change: UserChange) {
         self.version = change.version;
         for name in change.removed {
@@ -68,7 +68,7 @@ impl Users {
         self.removed.drain(..surplus);
     }
 
-    /// What they take, in bytes.
+    /// Returns the total size of names, rules and tombstones.
     pub(crate) fn bytes(&self) -> usize {
         let rules = self.rules.iter().map(|(name, rules)| name.0.len() + rules.0.len());
         rules.sum::<usize>() + self.removed.iter().map(|name| name.0.len()).sum::<usize>()

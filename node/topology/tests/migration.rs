@@ -1,14 +1,13 @@
-//! Everything that can happen to a migration, in a small world.
+//! An exhaustive model check of the slot migration protocol.
 //!
-//! One slot with one value moves from one shard to another. The value is written to, it is sent in two
-//! pieces, the streams break, leaders are replaced and go on for a while without knowing it, somebody
-//! cancels, and what is proposed to the topology arrives late or never: in every order there is.
-//! [`explore`] visits all worlds that can come about and checks of each that at most one shard serves the
-//! slot, that whoever does has every write that was acknowledged, and that the job can still come to its
-//! end. The duties of the leaders are the real ones, and so is the record.
+//! One slot with one value migrates between two shards. The model interleaves, in every possible
+//! order: client writes, a transfer in two pieces, broken streams, leader changes (the deposed
+//! leader keeps running for a while), cancellation, and topology proposals that commit late or
+//! never. [`explore`] visits every reachable state and checks that at most one shard serves the
+//! slot, that this shard has every acknowledged write, and that the job can still finish. The model
+//! uses the real [`Migration`] record and leader actions.
 //!
-//! That these checks have teeth is shown by leaving out, one after the other, what the protocol
-//! consists of.
+//! Mutants that each omit one part of the protocol verify that the checks can fail.
 
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
@@ -16,26 +15,26 @@ use indexmap::IndexSet;
 use quoris_topology::migration::{Mark, Order, Phase, Side, SourceDuty, Step, TargetDuty};
 use quoris_topology::{JobId, Migration, ShardId};
 
-/// Something that the protocol may not leave out.
+/// A deliberate protocol bug that the model check must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mistake {
-    /// The source goes on serving while the decision is taken.
+    /// The source keeps serving while the decision is made.
     ForgetTheSeal,
-    /// The decision is proposed while something is still under way.
+    /// The decision is proposed while chunks are still unacknowledged.
     DecideBeforeTheTail,
     /// The source deletes the slot when everything has been sent.
     DropEarly,
     /// The target serves the slot when everything has arrived.
     ServeEarly,
-    /// A new leader of the source seals and decides although it does not know what was sent.
+    /// A new source leader seals and decides without knowing what was sent.
     TakeOverBlindly,
-    /// What is sent twice is taken in twice.
+    /// The target applies retransmitted chunks twice.
     IgnoreNumbers,
-    /// The source serves again when the decision takes long.
+    /// The source resumes serving when the decision is delayed.
     LoseHeart,
 }
 
-/// What still may go wrong, and how often clients still write.
+/// The remaining number of client writes and of each kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Luck {
     writes: u8,
@@ -45,68 +44,68 @@ struct Luck {
     cancels: u8,
 }
 
-/// One state of everything.
+/// One state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct World {
     luck: Luck,
     job: Migration,
-    /// Steps that have been proposed and may arrive at any time.
+    /// Proposed steps that may commit at any time.
     proposals: Vec<Step>,
-    /// How often the value was written; what is read must be the last of it.
+    /// The number of writes so far, which is also the latest version of the value.
     written: u8,
     source: Source,
     target: Target,
 }
 
-/// The source's log, and who leads the shard.
+/// The source shard's replicated state and its leaders.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Source {
     mark: Mark,
     is_dropped: bool,
     leader: Sender,
-    /// It was deposed and does not know it.
+    /// A former leader that does not know it was deposed.
     deposed: Option<Sender>,
 }
 
-/// A leader of the source, or somebody who was one.
+/// A current or deposed leader of the source.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Sender {
     name: u64,
-    /// The record as it knows it.
+    /// This leader's possibly stale copy of the job.
     view: Migration,
     export: Option<Export>,
 }
 
-/// What a leader remembers of what it has sent.
+/// A leader's in-memory transfer state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Export {
     attempt: u32,
-    /// The version that is being sent, and how many pieces of it have been.
+    /// The version being sent, and how many of its pieces have been sent.
     version: u8,
     pieces: u8,
-    /// Parcels that the target has confirmed.
+    /// The number of chunks that the target has acknowledged.
     confirmed: u8,
-    /// Those since, which may have to be sent again: version and piece.
+    /// Unacknowledged chunks, as version and piece, which may need to be resent.
     unconfirmed: Vec<(u8, u8)>,
-    /// How many of them have been sent on the present stream.
+    /// How many unacknowledged chunks have been sent on the current stream.
     on_stream: u8,
 }
 
-/// The target's log, and what its leader knows.
+/// The target shard's replicated state and its leader's in-memory state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Target {
     mark: Mark,
     serves: bool,
     /// The versions of the pieces that the value consists of.
     value: Vec<u8>,
-    /// The last parcel that its leader has taken in. One that has become leader meanwhile does not know.
+    /// The sequence number of the last chunk applied. `None` after a leader change.
     parcels: Option<u8>,
     view: Migration,
 }
 
 const PIECES: u8 = 2;
 
-/// Takes a change that leads to a world that can come next.
+/// Receives a mutation that produces a successor state.
 type Then<'a> = &'a mut dyn FnMut(&dyn Fn(&mut World));
 
 impl Export {
@@ -144,17 +143,17 @@ impl World {
         self.source.mark == Mark::None && !self.source.is_dropped
     }
 
-    /// What no world may show.
+    /// Returns the safety invariant that this state violates, if any.
     fn broken_promise(&self) -> Option<&'static str> {
         let is_whole = self.target.value == [self.written; PIECES as usize];
         if self.source_serves() && self.target.serves {
             return Some("two shards serve the slot");
         }
         if self.target.serves && !is_whole {
-            return Some("the target serves something else than was written last");
+            return Some("the target serves a value other than the last write");
         }
         if self.source.is_dropped && !is_whole {
-            return Some("nobody has what was written last");
+            return Some("the last write is lost");
         }
         None
     }
@@ -169,7 +168,7 @@ impl World {
         }
     }
 
-    /// Every world that can come next.
+    /// Returns all successor states.
     fn next(&self, mistake: Option<Mistake>) -> Vec<World> {
         let mut next = Vec::new();
         let mut then = |change: &dyn Fn(&mut World)| {
@@ -233,7 +232,7 @@ impl World {
                 }
             });
         }
-        // A new leader may know less of the topology than the one before.
+        // A new leader's topology may be older than its predecessor's.
         let unaware = World::new(self.luck).job;
         if self.luck.target_leaders > 0 {
             then(&|world| {
@@ -271,7 +270,7 @@ impl World {
                 world.source.leader.export = Some(export);
             }),
             SourceDuty::Carry => {
-                let export = leader.export.as_ref().expect("it carries the attempt");
+                let export = leader.export.as_ref().expect("the leader owns the attempt");
                 if *mark == Mark::None && export.has_sent(self.written) {
                     then(&|world| world.source.mark = Mark::Sealed(view.attempt));
                 }
@@ -293,7 +292,8 @@ impl World {
         self.sending(mistake, then, |world| world.source.deposed.as_mut());
     }
 
-    /// What a leader does for as long as it believes to be one, and nobody's log is needed for.
+    /// Steps that a leader takes as long as it believes it leads. They need no entry in the
+    /// source's log.
     fn sending(
         &self,
         mistake: Option<Mistake>,
@@ -305,7 +305,7 @@ impl World {
         let Some(export) = &sender.export else { return };
         let with = |world: &mut World, change: &dyn Fn(&mut Export)| {
             let export = who(world).and_then(|sender| sender.export.as_mut());
-            change(export.expect("it was there a moment ago"));
+            change(export.expect("the export was checked above"));
         };
         if !export.has_sent(self.written) && export.unconfirmed.len() < 2 && !self.source.is_dropped
         {
@@ -418,7 +418,7 @@ impl Target {
     }
 }
 
-/// Visits everything that can come about. Returns how many worlds that were.
+/// Explores all reachable states breadth-first and returns their number.
 fn explore(luck: Luck, mistake: Option<Mistake>) -> Result<usize, String> {
     let mut worlds: IndexSet<World, BuildHasherDefault<DefaultHasher>> = IndexSet::default();
     let mut ways: Vec<(usize, usize)> = Vec::new();
@@ -433,7 +433,7 @@ fn explore(luck: Luck, mistake: Option<Mistake>) -> Result<usize, String> {
         }
         at += 1;
     }
-    // Backwards from the worlds in which the job is over: whoever is not met cannot get there.
+    // Liveness: search backwards from the final states. Any state not reached is stuck.
     ways.sort_unstable();
     let mut reaches: Vec<bool> = worlds.iter().map(World::is_over).collect();
     let mut open: Vec<usize> = (0..worlds.len()).filter(|at| reaches[*at]).collect();
@@ -459,8 +459,8 @@ const fn luck(writes: u8, leaders: (u8, u8), breaks: u8, cancels: u8) -> Luck {
 fn a_slot_has_one_owner_and_loses_nothing_whatever_happens() {
     for luck in [luck(1, (1, 0), 0, 0), luck(1, (0, 1), 1, 1), luck(0, (1, 0), 0, 1)] {
         let visited = explore(luck, None).unwrap_or_else(|problem| panic!("{luck:?}: {problem}"));
-        println!("{visited} worlds with {luck:?}");
-        assert!(visited > 1000, "{luck:?} shows only {visited} worlds");
+        println!("{visited} states with {luck:?}");
+        assert!(visited > 1000, "{luck:?} reaches only {visited} states");
     }
 }
 
@@ -477,6 +477,6 @@ fn every_part_of_the_protocol_is_needed() {
     ];
     for (mistake, luck) in table {
         let found = explore(luck, Some(mistake));
-        assert!(found.is_err(), "nobody notices {mistake:?}");
+        assert!(found.is_err(), "mutant {mistake:?} was not detected");
     }
 }

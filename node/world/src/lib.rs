@@ -1,11 +1,9 @@
-//! What a node needs from outside, passed in so that a simulation can pass something else: its
-//! network, disk, clock, randomness and [journal].
+//! The environment of a node: its network, disk, clock, randomness and [event log](event_log).
 //!
-//! Every crate above the state machine is handed its part of this. The real things are opened by the
-//! binary, and simulated ones by the simulation.
+//! These are injected into every crate above the state machine. The server binary provides real
+//! implementations, and the simulation provides simulated ones.
 //!
-//! Invariant: nobody reads a clock of the day or draws a random number but through [`Clock`] and
-//! [`Entropy`].
+//! All wall-clock reads and random numbers must go through [`Clock`] and [`Entropy`].
 
 pub mod journal;
 
@@ -19,12 +17,11 @@ use tokio::sync::watch;
 
 use self::journal::Journal;
 
-/// Draws random numbers.
+/// A source of random numbers.
 pub trait Entropy {
-    /// Sixty-four random bits.
     fn next_u64(&self) -> u64;
 
-    /// Twenty random bytes: enough for an identity.
+    /// Returns 20 random bytes for an id.
     fn next_id(&self) -> [u8; 20] {
         let mut id = [0; 20];
         for part in id.chunks_mut(8) {
@@ -33,7 +30,7 @@ pub trait Entropy {
         id
     }
 
-    /// Thirty-two random bytes: enough for a key.
+    /// Returns 32 random bytes for a key.
     fn next_key(&self) -> [u8; 32] {
         let mut key = [0; 32];
         for part in key.chunks_mut(8) {
@@ -43,44 +40,40 @@ pub trait Entropy {
     }
 }
 
-/// Everything outside a node. The node keeps it over a restart in the same process.
+/// The external dependencies of a node. They are kept across a restart within the same process.
 pub struct World<T: Transport> {
-    /// Carries clients and the bus.
+    /// Carries client connections and the cluster bus.
     pub transport: T,
-    /// Segments and snapshot files.
+    /// Stores segments and snapshot files.
     pub disk: Arc<dyn Disk>,
-    /// Votes, the topology, and what the node remembers of its cluster.
+    /// Stores votes, the topology and the node's cluster state.
     pub meta: Arc<dyn Meta>,
-    /// The node's directory, locked, and its identity.
+    /// The locked data directory and the node id.
     pub data: Rc<DataDir>,
-    /// The time of day.
     pub clock: Rc<dyn Clock>,
-    /// Randomness.
     pub entropy: Rc<dyn Entropy>,
-    /// What an operator looks back on.
     pub journal: Rc<dyn Journal>,
-    /// Who syncs the log.
+    /// Creates the syncer of the shard's log.
     pub syncers: Syncers,
     /// Where snapshot files are written.
     pub offload: Offload,
-    /// The newest revision of the engine's behaviour that the node knows. In a simulation some nodes
-    /// are of an older release.
+    /// The highest engine version that the node supports. The simulation lowers it to model older
+    /// releases.
     pub engine_version: u32,
 }
 
 /// Why a node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Somebody asked for it.
+    /// A shutdown was requested.
     Shutdown,
-    /// It is to be started again in the same process, with what is on the disk now.
+    /// The node restarts in the same process from its data on disk.
     Restart,
     /// Its storage has failed.
     Failed,
 }
 
 impl Exit {
-    /// A word for it.
     pub fn as_str(self) -> &'static str {
         match self {
             Exit::Shutdown => "shutdown",
@@ -90,7 +83,7 @@ impl Exit {
     }
 }
 
-/// Stops a node. Cheap to clone; all clones stop the same one.
+/// Handle for stopping a node. Clones refer to the same node.
 #[derive(Clone, Debug)]
 pub struct Stop(watch::Sender<Option<Exit>>);
 
@@ -101,7 +94,7 @@ impl Default for Stop {
 }
 
 impl Stop {
-    /// Asks the node to stop. The first reason counts.
+    /// Requests that the node stop. Only the first request takes effect.
     pub fn ask(&self, exit: Exit) {
         self.0.send_if_modified(|current| {
             let first = current.is_none();
@@ -110,7 +103,7 @@ impl Stop {
         });
     }
 
-    /// Tells when it is to stop, and why.
+    /// Subscribes to the stop request, which is `None` until one is made.
     pub fn asked(&self) -> watch::Receiver<Option<Exit>> {
         self.0.subscribe()
     }

@@ -1,5 +1,5 @@
-//! Wrong wall clocks, drifting boot clocks and unequal timeouts. Only the moment at which a key expires
-//! may depend on them.
+//! Clock faults: skewed and jumping wall clocks, drifting boot clocks, and mismatched node
+//! timeouts. They may affect only when keys expire.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,16 +10,16 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::Shape;
 
-/// How far clocks are apart at most, in milliseconds.
+/// The maximum offset of a skewed clock in either direction, in milliseconds.
 const APART_MS: u64 = 3_000;
-/// How far one jumps at most.
+/// The maximum clock jump in either direction, in milliseconds.
 const JUMP_MS: u64 = 60_000;
-/// By how many thousandths a boot clock drifts at most: just within what the lease allows for.
+/// The maximum boot clock drift in parts per thousand, just within what the leader lease tolerates.
 const DRIFT_MAX: u64 = 95;
 /// The values of `cluster-node-timeout` that nodes are restarted with.
 const TIMEOUTS_MS: [u64; 3] = [200, 400, 1600];
 
-/// Each node is restarted with this timeout, if it has one here.
+/// Restarts each node that has a `Some` entry with that `cluster-node-timeout`.
 #[derive(Debug)]
 struct Retime(Vec<Option<u64>>);
 
@@ -75,14 +75,14 @@ impl Fault for IsolateLeader {
     }
 }
 
-/// The clock of a node jumps, and is put right after a while.
+/// One node's wall clock jumps, and is corrected when the fault is healed.
 #[derive(Debug)]
 struct Jump {
     node: usize,
     by_ms: i64,
 }
 
-/// Each node's clock shows another time.
+/// Gives each node's wall clock a different offset, which is not healed.
 #[derive(Debug)]
 struct Apart(Vec<i64>);
 

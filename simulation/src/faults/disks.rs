@@ -1,7 +1,7 @@
-//! Disks that fail, are full, are slow, or give back something else than they were given.
+//! Disk faults: I/O errors, full disks, slow fsync and corruption.
 //!
-//! A node whose disk fails may stop, and is started again when the disk is mended. Its page cache
-//! has outlived it: what was not written looks as if it had been, until the power is cut.
+//! A node may exit on a disk error and is restarted when the fault is healed. The page cache
+//! survives the restart, so data whose write failed still reads back until the next power loss.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::Shape;
 
-/// What a disk fails to do.
+/// The kind of disk operation that fails.
 #[derive(Clone, Copy, Debug)]
 enum Act {
     Write,
     Sync,
-    /// Creations, renames, removals, and syncs of directories.
+    /// Creating, renaming and removing files, and syncing directories.
     Name,
 }
 
-/// The next so many acts of a disk fail.
+/// The next `count` operations of one kind fail with `error`.
 #[derive(Debug)]
 struct Failing {
     node: usize,
@@ -31,22 +31,22 @@ struct Failing {
     count: u32,
 }
 
-/// These disks are full.
+/// The disks of these nodes are full.
 #[derive(Debug)]
 struct Full(Vec<usize>);
 
-/// Syncs of a disk take so long.
+/// Every fsync on a node takes `sync`.
 #[derive(Debug)]
 struct Slow {
     node: usize,
     sync: Duration,
 }
 
-/// While a node is down, a byte changes in a file that was finished long ago.
+/// Crashes a node, flips a bit in one of its closed files and restarts it.
 #[derive(Debug)]
 struct Changed {
     node: usize,
-    /// Chooses the byte.
+    /// Selects the file and the bit.
     seed: u64,
 }
 

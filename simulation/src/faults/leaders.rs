@@ -1,4 +1,4 @@
-//! An operator has another node lead.
+//! Manual failover with `CLUSTER FAILOVER [FORCE]`.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::Shape;
 
-/// A node is to lead its shard.
+/// Asks node `to` to become the leader of its shard.
 #[derive(Debug)]
 struct HandOver {
     to: usize,

@@ -1,4 +1,4 @@
-//! Links between nodes lose packets, or hold them back.
+//! Network faults between a minority of nodes and the rest: partitions and delayed packets.
 
 use std::rc::Rc;
 
@@ -9,11 +9,11 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::Shape;
 
-/// Packets between these nodes and the others are lost.
+/// Drops packets between these nodes and the others.
 #[derive(Debug)]
 struct Partition(Vec<usize>);
 
-/// Packets between these nodes and the others are held back.
+/// Queues packets between these nodes and the others, and delivers them when healed.
 #[derive(Debug)]
 struct Hold(Vec<usize>);
 
@@ -50,7 +50,7 @@ impl Fault for Hold {
     }
 }
 
-/// Does something to every link between `side` and the other nodes.
+/// Applies `action` to every link between `side` and the other nodes.
 pub(super) fn between(stage: &mut Stage, side: &[usize], act: impl Fn(&Sim<'static>, &str, &str)) {
     let names = stage.nodes.names();
     for one in side {

@@ -158,7 +158,7 @@ pub fn wipe(disk: &MemoryDisk) {
     disk.sync_dir(Path::new(DATA)).expect("the disk works");
 }
 
-/// Does what `cluster-cli operate` does if the node comes back with another ID than `old`.
+/// Replaces the member `old` if its node restarts with a new ID, as `cluster-cli operate` does.
 async fn replace_if_wiped(operator: &Operator, node: usize, old: &str) {
     let id = until_some(async || operator.tell(node, &["CLUSTER", "MYID"]).await).await;
     let id = id.as_str().expect("an ID is text");

@@ -1,4 +1,4 @@
-//! An operator adds nodes to the cluster and removes others, dead ones among them.
+//! Membership changes: an operator adds spare nodes and removes members.
 
 use std::rc::Rc;
 
@@ -10,14 +10,14 @@ use crate::stage::{Operator, Stage};
 use crate::theme::Shape;
 use crate::world::{BUS_PORT, PORT};
 
-/// A node that belongs to no cluster joins a shard.
+/// Adds a spare node to a shard.
 #[derive(Debug)]
 struct Add {
-    /// Which of those that are free; counted around.
+    /// An index into the spare nodes, modulo their number.
     which: usize,
 }
 
-/// A node leaves, and is emptied so that it can join again.
+/// Removes a member and resets it, so that it can be added again.
 #[derive(Debug)]
 struct Remove(usize);
 
@@ -33,7 +33,7 @@ impl Fault for Add {
     fn strike(&self, stage: &mut Stage) {
         let free = stage.nodes.free();
         let Some(guest) = free.get(self.which % free.len().max(1)).copied() else { return };
-        stage.note(&format!("node{guest} is to join"));
+        stage.note(&format!("adding node{guest}"));
         stage.errand(async move |operator| {
             let Some(id) = operator.tell(guest, &["CLUSTER", "MYID"]).await else { return };
             let id = id.as_str().expect("an id is a text").to_owned();
@@ -53,7 +53,7 @@ impl Fault for Remove {
     fn strike(&self, stage: &mut Stage) {
         let leaving = self.0;
         let Some(id) = stage.nodes.member_id(leaving) else { return };
-        stage.note(&format!("node{leaving} is to leave"));
+        stage.note(&format!("removing node{leaving}"));
         stage.errand(async move |operator| {
             if operator.tell_others(leaving, &["CLUSTER", "FORGET", &id]).await.is_some() {
                 empty(&operator, leaving).await;
@@ -62,7 +62,8 @@ impl Fault for Remove {
     }
 }
 
-/// A client that still believed in the node would find an empty one that takes everything.
+/// Removes the node from the seed list before resetting it. Otherwise a client could reach an empty
+/// standalone node that accepts every write.
 async fn empty(operator: &Operator, node: usize) {
     operator.withdraw(node);
     operator.tell(node, &["CLUSTER", "RESET"]).await;

@@ -1,8 +1,8 @@
-//! What goes wrong in a run, and what its operators do meanwhile: one kind a file, and the schedule
-//! that a seed makes of them.
+//! Fault injection: one module per kind of fault or operator action, and the random schedule that
+//! combines them.
 //!
-//! An oracle that only ever sees one node crash does not notice a missing fsync, so majorities and
-//! whole clusters crash too.
+//! Crashing a single node cannot reveal a missing fsync, so quorums and whole clusters are crashed
+//! too.
 
 pub mod clocks;
 pub mod disks;
@@ -23,29 +23,26 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::{Shape, Theme};
 
-/// One thing that happens to a cluster.
+/// A fault or operator action applied to the cluster.
 pub trait Fault: Debug {
-    /// It happens.
     fn strike(&self, stage: &mut Stage);
 
-    /// It is over. What happens at one moment has no end.
+    /// Ends the fault. Instantaneous events keep the default, which does nothing.
     fn end(&self, _stage: &mut Stage) {}
 }
 
-/// A fault begins or ends.
+/// The start or the end of a fault.
 #[derive(Clone, Debug)]
 pub enum Turn {
-    /// It happens.
     Begin(Rc<dyn Fault>),
-    /// It is over.
     End(Rc<dyn Fault>),
 }
 
-/// Turns with the time after which each comes, counted from the one before.
+/// Fault events, each with its delay after the previous one.
 pub type Schedule = Vec<(Duration, Turn)>;
 
-/// Draws a schedule of `count` faults that last for a while, and of what happens between them and
-/// in their middle.
+/// Generates a schedule of `count` lasting faults, with instantaneous events between and during
+/// them.
 pub fn schedule(random: &mut Random, (theme, shape): (Theme, Shape), count: usize) -> Schedule {
     let mut schedule = Schedule::new();
     for _ in 0..count {
@@ -67,7 +64,7 @@ pub fn schedule(random: &mut Random, (theme, shape): (Theme, Shape), count: usiz
     schedule
 }
 
-/// `count` different nodes of `nodes`, in order.
+/// Picks `count` distinct node indexes from `0..nodes`, in ascending order.
 fn some_of(random: &mut Random, nodes: usize, count: usize) -> Vec<usize> {
     let mut left: Vec<usize> = (0..nodes).collect();
     while left.len() > count {
@@ -99,11 +96,11 @@ mod tests {
     fn every_kind_of_fault_happens_in_some_run() {
         let wanted: &[(Theme, &[&str])] = &[
             (Theme::Outages, &["Crash([0])", "Crash([0, 1])", "Crash([0, 1, 2])", "CrashLeader"]),
-            (Theme::Outages, &["Kill", "Partition", "Hold", "Snapshot", "HandOver"]),
-            (Theme::Storage, &["Write", "Sync", "Name", "Full", "Slow", "Changed", "NoSpace"]),
-            (Theme::Moves, &["Start", "Cancel", "Pause", "CrashLeader", "HandOver"]),
+            (Theme::Outages, &["Kill", "Partition", "Delay", "Snapshot", "TransferLeadership"]),
+            (Theme::Storage, &["Write", "Sync", "Metadata", "Full", "Slow", "BitFlip", "NoSpace"]),
+            (Theme::Moves, &["Start", "Cancel", "Pause", "CrashLeader", "TransferLeadership"]),
             (Theme::Members, &["Add", "Remove", "CrashLeader"]),
-            (Theme::Clocks, &["Jump", "Apart", "Retime", "IsolateLeader"]),
+            (Theme::Clocks, &["Jump", "Skew", "ChangeTimeouts", "IsolateLeader"]),
             (Theme::Upgrades, &["Upgrade", "Start", "CrashLeader"]),
         ];
         for (theme, kinds) in wanted {

@@ -1,4 +1,4 @@
-//! An operator moves slots from one shard to another, changes his mind, or has a move pause.
+//! Slot migrations: an operator starts, cancels, pauses and resumes them.
 
 use std::rc::Rc;
 
@@ -9,7 +9,7 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::Shape;
 
-/// Some of the slots between two of them go to a shard.
+/// Migrates the eligible slots in `first..=last` to shard `to`.
 #[derive(Debug)]
 struct Start {
     first: u16,
@@ -17,11 +17,11 @@ struct Start {
     to: usize,
 }
 
-/// All moves are cancelled that are not decided.
+/// Cancels all migrations that are not yet committed.
 #[derive(Debug)]
 struct Cancel;
 
-/// All moves pause, and go on later.
+/// Pauses all migrations, and resumes them when healed.
 #[derive(Debug)]
 struct Pause;
 
@@ -31,7 +31,7 @@ pub fn start(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
     Rc::new(Start { first: one.min(other), last: one.max(other), to })
 }
 
-/// Always the same few slots, so that they come back to where they were. Mostly they have no keys.
+/// Always migrates slots 0 to 15, so that slots return to a previous owner. They are usually empty.
 pub fn shuttle(random: &mut Random, shape: Shape) -> Rc<dyn Fault> {
     Rc::new(Start { first: 0, last: 15, to: random.below(shape.shards as u64) as usize })
 }
@@ -56,7 +56,8 @@ impl Fault for Start {
 }
 
 impl Start {
-    /// What to ask for: the slots that are free to go, if there are any.
+    /// Builds the `CLUSTER MIGRATESLOTS` command for the slots that are neither migrating nor
+    /// already on the target. Returns `None` if there are none.
     fn request(&self, topology: &Topology) -> Option<Vec<String>> {
         let target = topology.shards().get(self.to)?;
         let is_free = |number: &u16| {
@@ -92,7 +93,7 @@ impl Fault for Pause {
     }
 }
 
-/// Has every move pause or go on that is known and not decided.
+/// Sends `CLUSTER MIGRATION <subcommand>` for every migration that is not yet committed.
 pub fn tell_all(stage: &mut Stage, word: &'static str) {
     let Some(topology) = stage.nodes.topology() else { return };
     for job in topology.migrations().iter().filter(|job| !job.is_decided()) {

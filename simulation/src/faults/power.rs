@@ -1,4 +1,4 @@
-//! Machines lose power, with everything that was not synced; or a process ends and its machine stays.
+//! Crash faults: power loss, which discards unsynced data, and process kills, which do not.
 
 use std::rc::Rc;
 
@@ -7,19 +7,19 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::Shape;
 
-/// These nodes lose power together.
+/// These nodes lose power simultaneously.
 #[derive(Debug)]
 struct Crash(Vec<usize>);
 
-/// Whoever leads a shard loses power.
+/// Every shard leader loses power.
 #[derive(Debug)]
 struct CrashLeader;
 
-/// A node loses power, unless it leads.
+/// A node loses power, provided that another node is the leader.
 #[derive(Debug)]
 struct CrashFollower(usize);
 
-/// The process of a node is killed. What it has written stays.
+/// A node's process is killed. Its unsynced writes survive.
 #[derive(Debug)]
 struct Kill(usize);
 
@@ -60,7 +60,7 @@ impl Fault for Crash {
 impl Fault for CrashLeader {
     fn strike(&self, stage: &mut Stage) {
         for at in stage.nodes.leaders() {
-            stage.note(&format!("node{at} led"));
+            stage.note(&format!("crashing leader node{at}"));
             stage.nodes.crash(&mut stage.sim, at);
         }
     }

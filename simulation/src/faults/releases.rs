@@ -1,4 +1,4 @@
-//! A node is upgraded to the newest release, while others are still of an old one.
+//! Rolling upgrades: nodes move to the latest engine version one at a time.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::Shape;
 
-/// This node is started anew, as one of the newest release.
+/// Restarts this node with the latest engine version.
 #[derive(Debug)]
 struct Upgrade(usize);
 

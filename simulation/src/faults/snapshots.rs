@@ -1,5 +1,5 @@
-//! Nodes take snapshots of their shard and shorten its log, so that whoever comes back then has to
-//! start from one, or be sent one.
+//! Snapshots and log compaction, which force a restarted or lagging node to load or receive a
+//! snapshot.
 
 use std::rc::Rc;
 
@@ -8,7 +8,7 @@ use crate::random::Random;
 use crate::stage::Stage;
 use crate::theme::Shape;
 
-/// These nodes take a snapshot, if they are up.
+/// Triggers a snapshot on each of these nodes that is running.
 #[derive(Debug)]
 struct Snapshot(Vec<usize>);
 

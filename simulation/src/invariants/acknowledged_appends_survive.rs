@@ -1,13 +1,13 @@
-//! No acknowledged append is lost, none happens twice, none that was refused appears, and appends
-//! appear in an order that could have been, at the places that clients were told (promises 1 and 2
-//! of the design). A read sees everything that was there before it, and nothing from after it
-//! (promise 3).
+//! List-append checker (guarantees: durability, ordering, linearizable reads).
 //!
-//! The last read of each list, taken when everything has healed, is what the others are held
-//! against.
+//! An acknowledged append appears exactly once, at the position reported to its client. A refused
+//! append never appears. Appends respect real-time order. A read sees every append that returned
+//! before it was called, and none that was called after it returned.
 //!
-//! Source: the list-append workload of Kingsbury and Alvaro, "Elle", VLDB 2020, reduced to what a
-//! single list shows.
+//! The final read of each list, taken after all faults are healed, is the reference.
+//!
+//! Source: the list-append workload of Kingsbury and Alvaro, "Elle", VLDB 2020, restricted to a
+//! single list.
 
 use super::by_key;
 use crate::history::{Ask, Operation, Told};
@@ -15,7 +15,7 @@ use crate::history::{Ask, Operation, Told};
 /// Checks every list.
 ///
 /// # Errors
-/// Names the list and what is wrong with it.
+/// Returns the key of the list and a description of the anomaly.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (key, operations) in by_key(history) {
         check_list(&operations).map_err(|problem| format!("list {key}: {problem}"))?;
@@ -37,7 +37,7 @@ fn check_list(operations: &[&Operation]) -> Result<(), String> {
         })
         .collect();
     let Some((last, elements)) = reads.last() else {
-        return if appends.is_empty() { Ok(()) } else { Err("was never read at the end".into()) };
+        return if appends.is_empty() { Ok(()) } else { Err("no final read".into()) };
     };
     for append in &appends {
         check_append(append, elements, last.called)?;
@@ -59,27 +59,26 @@ fn check_append(
         (Told::Ok, 1) | (Told::Unknown, 0 | 1) | (Told::Refused, 0) => {}
         (Told::Lengths(_), 0) if append.returned > read_at => {}
         (told, seen) => {
-            return Err(format!("append of {value}, told {told:?}, is there {seen} times"));
+            return Err(format!("append of {value} completed as {told:?} but appears {seen} times"));
         }
     }
     Ok(())
 }
 
-/// Whether two neighbours of the list can stand in this order: the later one must not have returned
-/// before the earlier one was called.
+/// Checks that two adjacent elements respect real-time order: the append of the second must not
+/// have returned before that of the first was called.
 fn in_order(pair: &[u64], appends: &[(u64, &Operation)]) -> Result<(), String> {
     let find = |value| appends.iter().find(|(v, _)| *v == value).map(|(_, op)| *op);
     let (Some(first), Some(second)) = (find(pair[0]), find(pair[1])) else {
-        return Err(format!("{pair:?} holds a value that nobody appended"));
+        return Err(format!("{pair:?} contains a value that was never appended"));
     };
     if second.returned < first.called {
-        return Err(format!("{} stands before {}, which had returned before", pair[0], pair[1]));
+        return Err(format!("{} precedes {}, whose append returned earlier", pair[0], pair[1]));
     }
     Ok(())
 }
 
-/// Whether a read saw the beginning of the last one: at least what had been there for certain, and
-/// nothing that was appended later.
+/// Checks that a read is a prefix of the final read, is not stale, and contains no later append.
 fn check_read(
     (read, seen): &(&Operation, &[u64]),
     elements: &[u64],
@@ -87,7 +86,7 @@ fn check_read(
     reads: &[(&Operation, &[u64])],
 ) -> Result<(), String> {
     if !elements.starts_with(seen) {
-        return Err(format!("what client {} read is not how the list began", read.client));
+        return Err(format!("the read of client {} is not a prefix of the final list", read.client));
     }
     let appended = appends.iter().filter_map(|(_, append)| match &append.told {
         Told::Lengths(lengths) => Some((*append, lengths[0] as usize)),
@@ -96,11 +95,11 @@ fn check_read(
     let known = appended.chain(reads.iter().map(|(read, seen)| (*read, seen.len())));
     for (other, length) in known {
         if other.returned < read.called && seen.len() < length {
-            return Err(format!("a stale read: {read:?} after {other:?}"));
+            return Err(format!("stale read: {read:?} after {other:?}"));
         }
         let is_append = matches!(other.ask, Ask::Append(_));
         if is_append && read.returned < other.called && seen.len() >= length {
-            return Err(format!("a read from the future: {read:?} before {other:?}"));
+            return Err(format!("future read: {read:?} before {other:?}"));
         }
     }
     Ok(())

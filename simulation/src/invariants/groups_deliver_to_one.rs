@@ -1,22 +1,24 @@
-//! A consumer group hands every entry to one of its consumers, lets others take it over only when
-//! it has been there for as long as they ask, and takes one acknowledgement for it, after which
-//! nobody is given it again; at no time do two consumers have it. When the group is drained, every
-//! entry has been acknowledged (promises 1 and 2 of the design).
+//! Consumer group checker (guarantees: durability, ordering).
 //!
-//! That no entry is lost from the stream is checked as for lists. All clocks of a run agree.
+//! Each entry is delivered as new at most once, is claimed only after the requested idle time, and
+//! never has two owners at once. Only one `XACK` of an entry succeeds, and the entry is not
+//! delivered again afterwards. Once the group is drained, every entry has been acknowledged.
 //!
-//! Source: the description of consumer groups in the documentation of Redis streams; the time for
-//! which an entry is left to a consumer is a lease as of Gray and Cheriton, "Leases", SOSP 1989.
+//! The list-append checker verifies that the stream itself loses no entry. This checker assumes
+//! that all clocks agree.
+//!
+//! Sources: the Redis Streams documentation on consumer groups. The idle time acts as a lease (Gray
+//! and Cheriton, "Leases", SOSP 1989).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::by_key;
 use crate::history::{Ask, Operation, Told};
 
-/// Checks every stream. At the end its group has to have been drained.
+/// Checks every stream. Its consumer group must have been drained by the end of the history.
 ///
 /// # Errors
-/// Names the stream and the entry.
+/// Returns a description that names the stream and the entry.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (key, operations) in by_key(history) {
         check_group(&operations).map_err(|problem| format!("stream {key}: {problem}"))?;
@@ -24,17 +26,17 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// A consumer was given an entry.
+/// A delivery of an entry to a consumer, by a read or a claim.
 #[derive(Clone, Copy)]
 struct Taking<'a> {
     operation: &'a Operation,
-    /// How long it had to have been with another, in milliseconds; nothing if it was new.
+    /// The minimum idle time of the claim in milliseconds, or `None` for a first delivery.
     idle_ms: Option<u64>,
     from_ms: u64,
     until_ms: u64,
 }
 
-/// What happened to an entry.
+/// The deliveries and acknowledgments of one entry.
 #[derive(Default)]
 struct Fate<'a> {
     takings: Vec<Taking<'a>>,
@@ -80,18 +82,18 @@ fn note<'a>(operation: &'a Operation, fates: &mut BTreeMap<u64, Fate<'a>>) {
     }
 }
 
-/// Whether each pending entry has one owner, in one answer.
+/// Checks that each pending entry has exactly one owner within one `XINFO` reply.
 fn check_owners(operation: &Operation) -> Result<(), String> {
     let Told::Pending { group, consumers } = &operation.told else { return Ok(()) };
     let mut owned = BTreeSet::new();
     for id in consumers.iter().flatten() {
         if !owned.insert(id) {
-            return Err(format!("two consumers have {id}: {operation:?}"));
+            return Err(format!("two consumers own {id}: {operation:?}"));
         }
     }
     if owned != group.iter().collect() {
         return Err(format!(
-            "the group and its consumers wait for different entries: {operation:?}"
+            "the pending entries of the group and its consumers differ: {operation:?}"
         ));
     }
     Ok(())
@@ -100,16 +102,16 @@ fn check_owners(operation: &Operation) -> Result<(), String> {
 fn check_takings(takings: &[Taking<'_>]) -> Result<(), String> {
     let fresh = takings.iter().filter(|taking| taking.idle_ms.is_none()).count();
     if fresh > 1 {
-        return Err(format!("was delivered {fresh} times as if it were new"));
+        return Err(format!("was delivered as new {fresh} times"));
     }
     for (at, one) in takings.iter().enumerate() {
         for other in &takings[at + 1..] {
             let apart_ms = one.until_ms.max(other.until_ms) - one.from_ms.min(other.from_ms);
-            // Whichever was first: what is taken over has to have been left alone for that long.
+            // In either order, the two deliveries must be at least the claim's idle time apart.
             let least_ms = [one.idle_ms, other.idle_ms].into_iter().flatten().min();
             if least_ms.is_some_and(|least_ms| apart_ms < least_ms) {
                 let [one, other] = [one, other].map(|taking| taking.operation);
-                return Err(format!("was two consumers' at a time: {one:?}, {other:?}"));
+                return Err(format!("was claimed before its idle time elapsed: {one:?}, {other:?}"));
             }
         }
     }
@@ -121,7 +123,7 @@ fn check_acknowledgements(fate: &Fate<'_>) -> Result<(), String> {
     let acknowledgements = fate.acknowledgements.iter();
     let first = acknowledgements.clone().filter(told(Told::Acknowledged(true))).count();
     if first > 1 {
-        return Err(format!("was acknowledged for the first time {first} times"));
+        return Err(format!("was successfully acknowledged {first} times"));
     }
     if first + acknowledgements.clone().filter(told(Told::Unknown)).count() == 0 {
         return Err("was never acknowledged".into());
@@ -129,7 +131,7 @@ fn check_acknowledgements(fate: &Fate<'_>) -> Result<(), String> {
     for done in acknowledgements.filter(|op| matches!(op.told, Told::Acknowledged(_))) {
         let again = fate.takings.iter().find(|taking| done.returned < taking.operation.called);
         if let Some(again) = again {
-            return Err(format!("came back after {done:?}: {:?}", again.operation));
+            return Err(format!("was redelivered after {done:?}: {:?}", again.operation));
         }
     }
     Ok(())

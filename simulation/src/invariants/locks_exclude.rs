@@ -1,8 +1,9 @@
-//! Nobody is given a lock while somebody else has it, and the numbers that holders draw grow with
-//! time (promises 1 to 3 of the design).
+//! Lock checker: no two clients hold a lock at once, and fencing tokens increase monotonically
+//! (guarantees: durability, ordering, linearizable reads).
 //!
-//! A client has a lock from the moment it is told so until it begins to release it, but no longer
-//! than the time to live, counted from the moment it asked. All clocks of a run agree.
+//! A client holds a lock from the arrival of the reply until it starts the release, or until the
+//! TTL has elapsed since it sent the request, whichever comes first. This checker assumes that all
+//! clocks agree.
 //!
 //! Sources: Gray and Cheriton, "Leases", SOSP 1989; the fencing of Kleppmann, "How to do
 //! distributed locking", 2016.
@@ -10,10 +11,10 @@
 use super::by_key;
 use crate::history::{Ask, Operation, Told};
 
-/// Checks every lock and every fence.
+/// Checks every lock and every fencing counter.
 ///
 /// # Errors
-/// Names two clients that had one lock, or two numbers in the wrong order.
+/// Returns a description of two overlapping holders or two misordered fencing tokens.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (key, operations) in by_key(history) {
         check_holds(&holds(&operations)).map_err(|problem| format!("{key}: {problem}"))?;
@@ -22,7 +23,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// A time, in milliseconds, for which a client can count on a lock.
+/// The interval, in milliseconds since the start of the run, during which a client holds a lock.
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     token: u64,
@@ -58,7 +59,7 @@ fn check_holds(holds: &[Hold]) -> Result<(), String> {
         for other in &holds[at + 1..] {
             if one.from_ms.max(other.from_ms) < one.until_ms.min(other.until_ms) {
                 let [one, other] = [one, other].map(Hold::describe);
-                return Err(format!("two clients had the lock: {one}, {other}"));
+                return Err(format!("two clients held the lock at once: {one}, {other}"));
             }
         }
     }
@@ -74,10 +75,10 @@ fn check_numbers(operations: &[&Operation]) -> Result<(), String> {
     for (number, later) in &drawn {
         let before = drawn.iter().filter(|(_, earlier)| earlier.returned < later.called);
         if let Some((wrong, _)) = before.clone().find(|(earlier, _)| earlier >= number) {
-            return Err(format!("{number} was drawn after {wrong}"));
+            return Err(format!("fencing token {number} was issued after {wrong}"));
         }
         if drawn.iter().filter(|(other, _)| other == number).count() > 1 {
-            return Err(format!("{number} was drawn twice"));
+            return Err(format!("fencing token {number} was issued twice"));
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What has to hold whatever happens: one invariant a file, each with its source.
+//! Invariant checkers: one module per invariant, each citing its source in the literature.
 
 pub mod acknowledged_appends_survive;
 pub mod groups_deliver_to_one;
@@ -13,10 +13,10 @@ pub mod transactions_are_atomic;
 
 use crate::history::Operation;
 
-/// Checks every invariant that shows in the history of a run.
+/// Runs every checker that works on the operation history.
 ///
 /// # Errors
-/// The first violation, in words.
+/// Returns a description of the first violation.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     registers_are_linearizable::check(history)?;
     acknowledged_appends_survive::check(history)?;
@@ -28,7 +28,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     groups_deliver_to_one::check(history)
 }
 
-/// The operations of each key, keys in order.
+/// Groups the operations by key, sorted by key.
 fn by_key(history: &[Operation]) -> Vec<(&str, Vec<&Operation>)> {
     let mut keys = std::collections::BTreeMap::<&str, Vec<&Operation>>::new();
     for operation in history {

@@ -1,5 +1,5 @@
-//! Transfers neither make money nor destroy it, none is lost, and no account is overdrawn further
-//! than it may be, although clients work with what they have read (promises 1 to 3 of the design).
+//! Bank checker: optimistic transfers conserve the total, are never lost, and respect the overdraft
+//! limit (guarantees: durability, atomicity, linearizable reads).
 //!
 //! Sources: lost update (P4) and write skew (A5B) of Berenson et al., "A Critique of ANSI SQL
 //! Isolation Levels", SIGMOD 1995; the bank test of Jepsen.
@@ -8,10 +8,10 @@ use super::by_key;
 use crate::history::{Ask, Operation, Told};
 use crate::workload::bank::OVERDRAFT_MAX;
 
-/// Checks every bank.
+/// Checks every read of the balances.
 ///
 /// # Errors
-/// The balances that cannot be.
+/// Returns a description of the impossible balances.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (bank, operations) in by_key(history) {
         let mut last = None;
@@ -31,8 +31,8 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether each account's last balance is explained by the transfers: those that are known to have
-/// happened, and any of those that may have.
+/// Checks that each final balance lies within the range allowed by the acknowledged transfers plus
+/// any subset of the indeterminate ones.
 fn check_last(operations: &[&Operation], called: u64, balances: &[i64]) -> Result<(), String> {
     for (account, balance) in balances.iter().enumerate() {
         let (mut least, mut most) = (0, 0);
@@ -56,7 +56,7 @@ fn check_last(operations: &[&Operation], called: u64, balances: &[i64]) -> Resul
             }
         }
         if !(least..=most).contains(balance) {
-            return Err(format!("account {account} has {balance}, not {least} to {most}"));
+            return Err(format!("account {account} has {balance}, expected {least} to {most}"));
         }
     }
     Ok(())

@@ -1,8 +1,10 @@
-//! What moves along a chain of lists is in one of them at any time: an item is moved once from each
-//! list at most, ends where it was moved to, and does not overtake another (promises 1 and 2 of the
-//! design). There is no excuse: an unknown move has either happened or not.
+//! Checker for `LMOVE` along a chain of lists (guarantees: durability, atomicity).
 //!
-//! That no item is lost is checked as for lists, on the last list, when everything has been moved.
+//! An item is moved at most once from each list, reaches the last list, and never overtakes another
+//! item. Moves are atomic, so even one with an unknown outcome cannot lose an item.
+//!
+//! The list-append checker verifies on the last list, after the chain is drained, that no item is
+//! lost.
 //!
 //! Source: the order of a queue in Herlihy and Wing, "Linearizability", TOPLAS 1990.
 
@@ -14,7 +16,7 @@ use crate::history::{Ask, Operation, Told};
 /// Checks every chain.
 ///
 /// # Errors
-/// Names the chain and the item.
+/// Returns a description that names the chain and the item.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (key, operations) in by_key(history) {
         check_chain(&operations).map_err(|problem| format!("chain {key}: {problem}"))?;
@@ -40,7 +42,8 @@ fn check_chain(operations: &[&Operation]) -> Result<(), String> {
     lists.values().try_for_each(|moves| check_order(moves, last.unwrap_or_default()))
 }
 
-/// Of two items, the one that certainly left a list first has to be in front in the last list.
+/// Checks that an item that definitely left a list before another also precedes it in the last
+/// list.
 fn check_order(moves: &BTreeMap<u64, &Operation>, last: &[u64]) -> Result<(), String> {
     let places: BTreeMap<u64, usize> =
         last.iter().enumerate().map(|(place, value)| (*value, place)).collect();

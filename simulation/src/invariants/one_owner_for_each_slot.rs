@@ -1,31 +1,32 @@
-//! By the logs of the shards, each slot has at most one owner at any time, and there is no key outside
-//! the shard that owns its slot, but for those that are on their way. In the end each has one.
+//! Slot ownership checker. According to the shard logs, a slot has at most one owner at any time
+//! and exactly one at the end of the run. A shard holds keys only of slots that it owns or is
+//! migrating.
 //!
-//! A shard owns a slot that it was given when the cluster was formed, or that came to it later, for as
-//! long as its own log says that it is served. What counts is the state of whichever replica has
-//! applied most: others may be behind. This is looked at after every step of the simulation.
+//! A shard owns a slot that it received at bootstrap or by migration for as long as its own log
+//! marks the slot as served. The checker runs after every simulation step and uses each shard's
+//! most advanced replica, because the others may lag.
 //!
-//! Source: the record of this repository on how slots move (`docs/adr/0022`), and "disjoint shards" of
-//! Verdi's and Ironfleet's sharded key-value stores: Hawblitzel and others, "`IronFleet`: Proving
-//! Practical Distributed Systems Correct", SOSP 2015, section 5.2.
+//! Sources: ADR 22 on slot migration, and the "disjoint shards" invariant of the Verdi and
+//! `IronFleet` sharded key-value stores (Hawblitzel et al., "`IronFleet`: Proving Practical
+//! Distributed Systems Correct", SOSP 2015, section 5.2).
 
 use std::collections::BTreeMap;
 
 use quoris_engine::{Engine, SLOT_COUNT, Slot, SlotState, SlotStates};
 use quoris_topology::Topology;
 
-/// What is known of all shards.
+/// The latest observed slot states of all shards.
 #[derive(Debug, Default)]
 pub struct Owners {
     shards: BTreeMap<String, Known>,
 }
 
-/// What the log of a shard says as of an index.
+/// The slot states of one shard as of a log index.
 #[derive(Debug)]
 struct Known {
     index: u64,
     states: SlotStates,
-    /// Whether each slot was the shard's when the cluster was formed.
+    /// For each slot, whether the shard received it at bootstrap.
     founded: Vec<bool>,
 }
 
@@ -37,7 +38,7 @@ impl Known {
 }
 
 impl Owners {
-    /// Of a cluster that was just formed.
+    /// Creates the checker from the topology of a freshly bootstrapped cluster.
     pub fn of(topology: &Topology) -> Owners {
         let shards = topology.shards().iter().map(|shard| {
             let mut founded = vec![false; SLOT_COUNT];
@@ -49,10 +50,11 @@ impl Owners {
         Owners { shards: shards.collect() }
     }
 
-    /// A replica of a shard has applied its log up to an index.
+    /// Records the slot states of a replica that has applied its log up to `index`. Ignores lagging
+    /// replicas.
     ///
     /// # Errors
-    /// Names a slot and the shards that own it, or that holds keys where it must not.
+    /// Returns an error if a slot has several owners or the replica holds keys of a foreign slot.
     pub fn hear(&mut self, shard: &str, index: u64, engine: &Engine) -> Result<(), String> {
         let founded = || vec![false; SLOT_COUNT];
         let new = || Known { index: 0, states: SlotStates::default(), founded: founded() };
@@ -81,10 +83,11 @@ impl Owners {
         Ok(())
     }
 
-    /// Once all moves have ended, each slot is served by the shard that clients are sent to.
+    /// Checks that each slot is served by the shard that the topology assigns it to. Valid only
+    /// when no migration is in progress.
     ///
     /// # Errors
-    /// Names a slot that is not.
+    /// Returns an error that names an unserved slot.
     pub fn check_served(&self, topology: &Topology) -> Result<(), String> {
         for (shard, given) in Owners::of(topology).shards {
             let serves = |slot| self.shards.get(&shard).is_some_and(|known| known.owns(slot));
@@ -95,11 +98,10 @@ impl Owners {
         Ok(())
     }
 
-    /// Looks for keys that a replica holds of slots which its shard neither owns nor takes in or gives
-    /// away.
+    /// Checks that a replica holds no keys of slots that its shard neither owns nor is migrating.
     ///
     /// # Errors
-    /// Names the slot.
+    /// Returns an error that names the slot.
     pub fn check_keys(&self, shard: &str, engine: &Engine) -> Result<(), String> {
         let Some(known) = self.shards.get(shard) else { return Ok(()) };
         let keyspace = engine.keyspace();
@@ -133,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// Two shards of which the first was given all slots.
+    /// Two shards, the first of which owns all slots.
     fn owners() -> Owners {
         let known = |is_first| Known {
             index: 0,

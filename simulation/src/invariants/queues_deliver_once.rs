@@ -1,8 +1,8 @@
-//! What was pushed is popped at most once, and if the push was acknowledged exactly once by the
-//! time the queue is empty, in the order pushed (promises 1 and 2 of the design).
+//! Queue checker (guarantees: durability, ordering). An item is popped at most once, in FIFO order.
+//! If its push was acknowledged, it has been popped by the time the queue is drained.
 //!
-//! A pop whose outcome is unknown may have taken one item with it. But nothing is popped for a
-//! client that has gone: the item has to have been pushed before the node can have noticed that.
+//! A pop with an unknown outcome may account for one missing item. A pop whose client disconnected
+//! accounts only for an item that was pushed before the node could have detected the disconnect.
 //!
 //! Source: the total-queue checker of Jepsen; the order is that of a queue in Herlihy and Wing,
 //! "Linearizability", TOPLAS 1990.
@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 use super::by_key;
 use crate::history::{Ask, Operation, Told};
 
-/// The time in which a node notices that a client has gone, in milliseconds: more than a packet is
-/// under way, since clients are never cut off.
+/// The time within which a node detects a disconnect, in milliseconds. It only has to exceed the
+/// packet latency, because clients are never partitioned.
 const NOTICED_MS: u64 = 50;
 
-/// Checks all queues. The last pop of each has to have found it empty.
+/// Checks all queues. The history must end with each queue drained.
 ///
 /// # Errors
-/// Names the queues and the item.
+/// Returns a description that names the queues and the item.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (key, operations) in by_key(history) {
         check_queues(&operations).map_err(|problem| format!("queues {key}: {problem}"))?;
@@ -27,13 +27,12 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// An item that was pushed.
 #[derive(Clone, Copy)]
 struct Item<'a> {
     push: &'a Operation,
     queue: usize,
     at_ms: u64,
-    /// What took it.
+    /// The operation that popped the item.
     pop: Option<&'a Operation>,
 }
 
@@ -49,20 +48,20 @@ fn check_queues(operations: &[&Operation]) -> Result<(), String> {
         let Told::Popped(Some((queue, value))) = pop.told else { continue };
         let item = items.get_mut(&value).filter(|item| item.queue == queue);
         let Some(item) = item else {
-            return Err(format!("{value} was never pushed there: {pop:?}"));
+            return Err(format!("{value} was never pushed to that queue: {pop:?}"));
         };
         if item.push.told == Told::Refused || pop.returned < item.push.called {
-            return Err(format!("{pop:?} although {:?}", item.push));
+            return Err(format!("{pop:?} contradicts {:?}", item.push));
         }
         if item.pop.replace(pop).is_some() {
-            return Err(format!("{value} was popped twice, at last by {pop:?}"));
+            return Err(format!("{value} was popped twice, the second time by {pop:?}"));
         }
     }
     check_losses(operations, &items)?;
     check_order(&items.into_values().collect::<Vec<_>>())
 }
 
-/// Each item that is lost needs an unknown pop of its own that can have taken it.
+/// Checks that each missing item can be matched with a distinct pop of unknown outcome.
 fn check_losses(operations: &[&Operation], items: &BTreeMap<u64, Item<'_>>) -> Result<(), String> {
     let is_lost = |(_, item): &(&u64, &Item<'_>)| item.push.told == Told::Ok && item.pop.is_none();
     let mut lost: Vec<(u64, u64)> =
@@ -89,7 +88,8 @@ fn check_losses(operations: &[&Operation], items: &BTreeMap<u64, Item<'_>>) -> R
     Ok(())
 }
 
-/// Of two items, the one that was certainly pushed first must not certainly be popped last.
+/// Checks FIFO order: an item that was definitely pushed before another must not definitely be
+/// popped after it.
 fn check_order(items: &[Item<'_>]) -> Result<(), String> {
     for early in items {
         let Some(early_pop) = early.pop else { continue };

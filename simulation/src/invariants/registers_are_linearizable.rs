@@ -1,11 +1,11 @@
-//! Reads and writes of a register look as if each happened at one moment between its call and its
-//! return (promises 1 and 3 of the design).
+//! Linearizability checker for registers: each read and write appears to take effect atomically
+//! between its call and its return (guarantees: durability, linearizable reads).
 //!
-//! A value with a time to live may disappear at any moment, since clocks can be wrong, but once an
-//! operation has found it gone it stays gone.
+//! A value with a TTL may expire at any moment, because clocks can be wrong, but it must not
+//! reappear once an operation has observed it as expired.
 //!
-//! Linearizability is local: a history is linearizable if that of each key is, so keys are checked
-//! one by one. The search is that of Wing and Gong, with Lowe's memory of visited states.
+//! Linearizability is a local property, so each key is checked separately. The search is Wing and
+//! Gong's algorithm with Lowe's memoization of visited states.
 //!
 //! Sources: Herlihy and Wing, "Linearizability", TOPLAS 1990; Wing and Gong, "Testing and
 //! verifying concurrent objects", JPDC 1993; Lowe, "Testing for linearizability", 2016.
@@ -18,7 +18,7 @@ use crate::history::{Ask, Operation, Told};
 /// Checks every register.
 ///
 /// # Errors
-/// Names the register and its operations.
+/// Returns the key and the operations of a register that is not linearizable.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for (key, operations) in by_key(history) {
         let steps: Vec<Step> = operations.iter().filter_map(|op| Step::of(op)).collect();
@@ -30,14 +30,14 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// A read or write as the search sees it.
+/// An operation reduced to what the search needs.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     called: u64,
     returned: u64,
     /// The value written, or for a read the value seen.
     effect: Effect,
-    /// Whether it certainly happened.
+    /// False if the outcome is unknown, in which case the search may omit the step.
     certain: bool,
 }
 
@@ -70,7 +70,8 @@ impl Effect {
 }
 
 impl Step {
-    /// `None` for what cannot matter: a refused operation, an unanswered read.
+    /// Returns `None` for operations that constrain nothing: refused operations and unanswered
+    /// reads.
     fn of(operation: &Operation) -> Option<Step> {
         let write = |value, may_expire| Effect::Write(Register { value: Some(value), may_expire });
         let certain = operation.told != Told::Unknown;
@@ -86,9 +87,9 @@ impl Step {
     }
 }
 
-/// Which steps have been placed, one bit each.
+/// A bit set of the steps that have been linearized.
 type Placed = Vec<u64>;
-/// States that lead nowhere.
+/// Search states that have already been explored.
 type Visited = BTreeSet<(Placed, Register)>;
 
 fn is_linearizable(steps: &[Step]) -> bool {
@@ -105,7 +106,7 @@ fn search(steps: &[Step], placed: &mut Placed, value: Register, visited: &mut Vi
     if !visited.insert((placed.clone(), value)) {
         return false;
     }
-    // Only what was called before the first return may come next.
+    // The next step must have been called before the earliest remaining return.
     let first_return = left.iter().map(|at| steps[*at].returned).min().unwrap_or(u64::MAX);
     for at in left.into_iter().filter(|at| steps[*at].called < first_return) {
         let Some(next) = steps[at].effect.apply(value) else { continue };

@@ -1,32 +1,33 @@
-//! All replicas of a shard that have applied the same index hold the same state, order of elements
-//! included (promise 4 of the design).
+//! Replica equality checker: replicas of a shard at the same applied index have identical state,
+//! including element order.
 //!
-//! Replicas are compared by digest when everything has healed and each has applied all of the log.
+//! State digests are compared after all faults are healed and every replica has applied its whole
+//! log.
 //!
-//! Source: the State Machine Safety Property of Ongaro and Ousterhout, "In Search of an
-//! Understandable Consensus Algorithm", USENIX ATC 2014, and what it takes for granted: that the
-//! state machine is deterministic (Schneider, "Implementing fault-tolerant services using the state
-//! machine approach", ACM Computing Surveys 1990).
+//! Sources: the State Machine Safety Property of Ongaro and Ousterhout, "In Search of an
+//! Understandable Consensus Algorithm", USENIX ATC 2014, which presumes a deterministic state
+//! machine (Schneider, "Implementing fault-tolerant services using the state machine approach", ACM
+//! Computing Surveys 1990).
 
 use std::collections::BTreeMap;
 
-/// What a node holds of its shard.
+/// The applied index and state digest of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
-    /// The node's name.
+    /// The turmoil host name.
     pub node: String,
-    /// The shard's id.
+    /// The shard ID.
     pub shard: String,
-    /// The last index that the node has applied.
+    /// The last applied log index.
     pub index: u64,
-    /// The digest of its state after that.
+    /// The digest of the state at `index`.
     pub digest: u128,
 }
 
-/// Compares those of the replicas that are of one shard and have applied the same index.
+/// Compares the digests of replicas that have the same shard and applied index.
 ///
 /// # Errors
-/// Names the shard and the index, and what each node has.
+/// Returns an error with the shard, the index and each node's digest.
 pub fn check(replicas: &[Replica]) -> Result<(), String> {
     let mut states = BTreeMap::<(&str, u64), Vec<&Replica>>::new();
     for replica in replicas {

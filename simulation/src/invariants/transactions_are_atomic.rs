@@ -1,16 +1,15 @@
-//! The appends of one transaction (or script) to several lists happen at one moment: whoever reads
-//! the lists in one transaction finds the same elements in the same order in all of them, and the
-//! replies to the appends name the same length (promise 2 of the design).
+//! Atomicity checker. A transaction or script appends to two lists atomically, so every atomic read
+//! must find the lists identical, and the appends must report equal lengths.
 //!
 //! Source: the anomalies G1b (intermediate reads) and G-single (read skew) of Adya, "Weak
 //! Consistency", MIT 1999, as lists show them in Kingsbury and Alvaro, "Elle", VLDB 2020.
 
 use crate::history::{Operation, Told};
 
-/// Checks every reply.
+/// Checks every completed operation.
 ///
 /// # Errors
-/// The operation that saw half of a transaction.
+/// Returns the operation that observed a partial transaction.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     for operation in history {
         let is_whole = match &operation.told {
@@ -19,7 +18,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
             _ => true,
         };
         if !is_whole {
-            return Err(format!("half of a transaction was seen: {operation:?}"));
+            return Err(format!("observed a partial transaction: {operation:?}"));
         }
     }
     Ok(())

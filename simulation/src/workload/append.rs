@@ -1,4 +1,4 @@
-//! Appends to a few lists by `RPUSH`, and reads of them by `LRANGE`.
+//! List-append workload: `RPUSH` and `LRANGE` on a few shared lists.
 
 use quoris_resp::Reply;
 
@@ -6,10 +6,9 @@ use super::{Context, lengths, list, told};
 use crate::client::{Answer, Client};
 use crate::history::{Ask, Told};
 
-/// How many lists all clients share.
 const LISTS: u64 = 3;
 
-/// Works until it is told to stop.
+/// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     let mut sequence = 0;

@@ -1,5 +1,5 @@
-//! Transfers between accounts that must not be overdrawn too far: optimistic transactions, which
-//! watch the accounts, read them, and write what they have worked out.
+//! Bank workload: optimistic transfers that `WATCH` two accounts, read them and write the new
+//! balances, subject to an overdraft limit.
 
 use quoris_resp::Reply;
 
@@ -7,14 +7,14 @@ use super::{Context, told};
 use crate::client::{Answer, Client};
 use crate::history::{Ask, Told};
 
-/// The name under which the history knows all accounts.
+/// The hash tag of all accounts, and their key in the history.
 const BANK: &str = "{bank}";
-/// How many accounts there are. All begin with nothing.
+/// The number of accounts. Each starts at zero.
 const ACCOUNTS: usize = 4;
-/// How far an account may be overdrawn.
+/// The overdraft limit of an account.
 pub const OVERDRAFT_MAX: i64 = 50;
 
-/// Works until it is told to stop.
+/// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     while !context.stop.get() {
@@ -41,7 +41,7 @@ async fn transfer(context: &mut Context, client: &mut Client) {
     let Some(balances) = client.watch(&[&source, &target]).await else { return };
     let [left, more] = [balance(&balances[0]) - amount, balance(&balances[1]) + amount];
     if left < -OVERDRAFT_MAX {
-        // Whatever comes of it, the next EXEC can only fail more often.
+        // If UNWATCH fails, the next EXEC is merely more likely to abort.
         client.request(&["UNWATCH"]).await;
         return;
     }

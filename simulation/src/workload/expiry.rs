@@ -13,7 +13,7 @@ const GENERATION_MS: u64 = 400;
 /// A writer gives up early, so that it finds a new leader while the old one may still have readers.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Writes on one connection and reads on another until it is told to stop.
+/// Writes on one connection and reads on another until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut reader = context.fork(1);
     tokio::join!(write(context), read(&mut reader));
@@ -29,7 +29,7 @@ async fn write(context: &mut Context) {
     while !context.stop.get() {
         sequence += 1;
         let (key, value) = (key(), context.value(sequence));
-        // About as long as a commit takes, so that deadlines pass while entries replicate.
+        // The TTL is close to the commit latency, so that keys expire while entries replicate.
         let (text, ttl_ms) = (value.to_string(), (5 + context.random.below(40)).to_string());
         let (ask, words) = match context.random.below(5) {
             0 => (Ask::Write(value), vec!["SET", &key, &text]),

@@ -1,5 +1,5 @@
-//! A consumer group: some add entries to a stream, others read them as members of a group and
-//! acknowledge them, and take over what a member has left lying.
+//! Consumer group workload: clients add stream entries, read and acknowledge them as a group, and
+//! claim entries that other consumers left pending.
 
 use quoris_resp::Reply;
 
@@ -7,20 +7,17 @@ use super::{Context, now_ms, number, told};
 use crate::client::{Answer, Client};
 use crate::history::{Ask, Told};
 
-/// The stream that all clients share.
 const STREAM: &str = "stream:0";
-/// The group that all consumers belong to.
 const GROUP: &str = "group";
-/// How long an entry is left to the consumer that has it, in milliseconds.
+/// The minimum idle time for claiming an entry, in milliseconds.
 pub const IDLE_MS: u64 = 300;
 
-/// An entry of the stream.
 struct Entry {
     id: String,
     value: u64,
 }
 
-/// Works until it is told to stop.
+/// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     create_group(&mut client).await;
@@ -33,7 +30,7 @@ pub async fn run(context: &mut Context) {
             }
             5..=8 => {
                 let entries = read(context, &mut client).await;
-                // Now and then an entry is forgotten, for another to take over.
+                // Leave some entries unacknowledged, so that they get claimed.
                 for entry in entries.iter().flatten() {
                     if context.random.percent(80) {
                         acknowledge(context, &mut client, entry).await;
@@ -53,7 +50,7 @@ pub async fn run(context: &mut Context) {
     }
 }
 
-/// Sees that every entry is delivered and acknowledged, and reads the stream.
+/// Delivers and acknowledges all remaining entries, then reads the whole stream.
 pub async fn finish(context: &mut Context) {
     let mut client = context.connect();
     create_group(&mut client).await;
@@ -83,7 +80,7 @@ async fn add(context: &mut Context, client: &mut Client, sequence: u64) {
     context.history.returned(&pending, told(answer, |_| Told::Ok));
 }
 
-/// Asks for entries that nobody in the group has had. `None` if nobody knows who has them now.
+/// Reads new entries with `XREADGROUP`. Returns `None` if the request got no reply.
 async fn read(context: &mut Context, client: &mut Client) -> Option<Vec<Entry>> {
     let consumer = context.client.to_string();
     let pending = context.call(STREAM, Ask::Deliver { at_ms: now_ms() });
@@ -99,7 +96,8 @@ async fn read(context: &mut Context, client: &mut Client) -> Option<Vec<Entry>> 
     entries
 }
 
-/// Takes over entries that others have had for some time.
+/// Claims entries that have been idle for at least `idle_ms`. Returns `None` if the request got no
+/// reply.
 async fn claim(context: &mut Context, client: &mut Client, idle_ms: u64) -> Option<Vec<Entry>> {
     let consumer = context.client.to_string();
     let pending = context.call(STREAM, Ask::Claim { idle_ms, at_ms: now_ms() });
@@ -114,7 +112,7 @@ async fn claim(context: &mut Context, client: &mut Client, idle_ms: u64) -> Opti
     entries
 }
 
-/// Returns whether the answer is known.
+/// Sends `XACK` and returns whether a reply arrived.
 async fn acknowledge(context: &mut Context, client: &mut Client, entry: &Entry) -> bool {
     let pending = context.call(STREAM, Ask::Acknowledge(entry.value));
     let answer = client.request(&["XACK", STREAM, GROUP, &entry.id]).await;
@@ -124,7 +122,7 @@ async fn acknowledge(context: &mut Context, client: &mut Client, entry: &Entry) 
     is_known
 }
 
-/// Reads who has which entries.
+/// Reads the pending entries lists and returns whether a reply arrived.
 async fn read_pending(context: &mut Context, client: &mut Client) -> bool {
     let pending = context.call(STREAM, Ask::ReadPending);
     let answer = client.request(&["XINFO", "STREAM", STREAM, "FULL", "COUNT", "0"]).await;
@@ -138,17 +136,17 @@ async fn read_pending(context: &mut Context, client: &mut Client) -> bool {
     is_read
 }
 
-/// The ids of the entries that are pending for a group or a consumer.
+/// Returns the IDs of the pending entries of a group or consumer.
 fn ids(owner: &Reply) -> Vec<String> {
     let entries = field(owner, "pending").as_slice().expect("what is pending is a list").iter();
     entries.map(|entry| part(entry, 0).as_str().expect("an id is a text").to_owned()).collect()
 }
 
-/// The value behind a name.
+/// Looks up `name` in a flat array of names and values.
 fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
     let words = reply.as_slice().expect("names and values");
     let place = words.iter().position(|word| word.as_str() == Some(name));
-    &words[place.expect("it is told") + 1]
+    &words[place.expect("the field is present") + 1]
 }
 
 async fn read_all(context: &mut Context, client: &mut Client) -> bool {
@@ -167,7 +165,7 @@ fn delivered(answer: Answer, entries: Option<&[Entry]>) -> Told {
     told(answer, |_| Told::Delivered { values, at_ms: now_ms() })
 }
 
-/// Entries are `[id, [field, value]]`.
+/// Parses stream entries of the form `[id, [field, value]]`.
 fn entries(reply: &Reply) -> Vec<Entry> {
     let entries = reply.as_slice().expect("entries come in an array").iter();
     entries
@@ -179,5 +177,5 @@ fn entries(reply: &Reply) -> Vec<Entry> {
 }
 
 fn part(reply: &Reply, at: usize) -> &Reply {
-    &reply.as_slice().expect("it consists of parts")[at]
+    &reply.as_slice().expect("the reply is an array")[at]
 }

@@ -1,5 +1,5 @@
-//! Locks as applications make them: `SET NX PX` with a token, released by deleting the key if it
-//! still holds the token. Whoever has the lock draws a fencing number.
+//! Lock workload: acquires with `SET NX PX` and a unique token, and releases by deleting the key if
+//! it still holds that token. The holder obtains a fencing token with `INCR`.
 
 use quoris_resp::Reply;
 
@@ -7,12 +7,11 @@ use super::{Context, now_ms, told};
 use crate::client::{Answer, Client};
 use crate::history::{Ask, Told};
 
-/// How many locks all clients share.
 const LOCKS: u64 = 2;
-/// How long a lock is held at most, in milliseconds.
+/// The TTL of a lock, in milliseconds.
 const TTL_MS: u64 = 400;
 
-/// Works until it is told to stop.
+/// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     let mut sequence = 0;
@@ -22,7 +21,7 @@ pub async fn run(context: &mut Context) {
         let token = context.value(sequence);
         if acquire(context, &mut client, &lock, token).await {
             draw_number(context, &mut client, &lock).await;
-            // Some keep it for longer than they may.
+            // Sometimes work for longer than the TTL.
             let work = context.random.millis(0, TTL_MS * 5 / 4);
             tokio::time::sleep(work).await;
             release(context, &mut client, &lock, token).await;
@@ -56,7 +55,7 @@ async fn draw_number(context: &mut Context, client: &mut Client, lock: &str) {
     context.history.returned(&pending, told(answer, number));
 }
 
-/// Whatever comes of it, from now on the client does not count on the lock.
+/// Releases the lock. The client stops relying on it regardless of the outcome.
 async fn release(context: &mut Context, client: &mut Client, lock: &str, token: u64) {
     let pending = context.call(lock, Ask::Release { token, at_ms: now_ms() });
     let text = token.to_string();

@@ -1,5 +1,4 @@
-//! What the clients do while things go wrong. A run has a few of these workloads, which its seed
-//! chooses.
+//! Client workloads that run during fault injection. The seed selects a few for each run.
 
 pub mod append;
 pub mod bank;
@@ -23,33 +22,34 @@ use crate::history::{Ask, History, Pending, Told};
 use crate::random::Random;
 use crate::world::Seeds;
 
-/// One kind of thing that clients do.
+/// A pattern of client operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
-    /// Reads and writes of registers.
+    /// Reads and writes of single keys.
     Registers,
     /// Appends to lists.
     Appends,
     /// Appends to two lists in one transaction.
     Transactions,
-    /// Transfers between accounts.
+    /// Optimistic transfers between accounts.
     Bank,
-    /// Locks that expire.
+    /// Locks with a TTL and fencing tokens.
     Locks,
-    /// Queues between clients, and clients that wait for items.
+    /// Queues with blocking pops.
     Queues,
-    /// A chain of lists, and clients that wait to move items along it.
+    /// Blocking moves along a chain of lists.
     Relays,
-    /// Consumers of a group, and what they leave to each other.
+    /// A stream consumer group with claims.
     Groups,
-    /// Appends to two lists, counted, in one script.
+    /// Appends to two lists in one Lua script.
     Scripts,
-    /// Registers that expire.
+    /// Reads and writes of keys with a TTL.
     Expiry,
 }
 
 impl Workload {
-    /// Those that a seed chooses from. [`Workload::Expiry`] is part of every run about clocks instead.
+    /// The workloads that a seed chooses from. [`Workload::Expiry`] is instead added to every run
+    /// of the `clocks` profile.
     pub const ALL: [Workload; 9] = [
         Workload::Registers,
         Workload::Appends,
@@ -62,7 +62,7 @@ impl Workload {
         Workload::Scripts,
     ];
 
-    /// `count` different workloads of those that suit.
+    /// Picks up to `count` distinct workloads among those that `is_supported` accepts.
     pub fn draw(
         random: &mut Random,
         count: usize,
@@ -76,7 +76,7 @@ impl Workload {
         left
     }
 
-    /// Works until it is told to stop.
+    /// Runs one client until `context.stop` is set.
     pub async fn run(self, mut context: Context) {
         match self {
             Workload::Registers => register::run(&mut context).await,
@@ -93,7 +93,7 @@ impl Workload {
         context.running.set(context.running.get() - 1);
     }
 
-    /// Looks at what there is, once everything has healed.
+    /// Drains queues and performs the final reads, after all faults are healed.
     pub async fn finish(self, mut context: Context) {
         match self {
             Workload::Registers | Workload::Locks | Workload::Expiry => {}
@@ -109,37 +109,35 @@ impl Workload {
     }
 }
 
-/// What every client of a run is given.
+/// The per-client state and shared handles of a workload.
 #[derive(Clone)]
 pub struct Context {
-    /// Number of this client.
+    /// The unique number of this client.
     pub client: u32,
-    /// The nodes that it may turn to.
+    /// The nodes that the client may connect to.
     pub nodes: Seeds,
-    /// Where calls and returns are recorded.
     pub history: History,
-    /// Its own randomness.
     pub random: Random,
-    /// Set when the run's time is up and clients should come to an end.
+    /// Set when clients should stop.
     pub stop: Rc<Cell<bool>>,
-    /// Clients that are not finished yet.
+    /// The number of clients still running.
     pub running: Rc<Cell<u32>>,
-    /// Whether clients know that an outcome may be unknown. Only a test says no.
+    /// If false, clients retry requests whose outcome is unknown. Used only to test the checkers.
     pub clients_are_careful: bool,
 }
 
 impl Context {
-    /// A value that nobody else writes.
+    /// Returns a value that is unique to this client and sequence number.
     fn value(&self, sequence: u64) -> u64 {
         u64::from(self.client) * 1_000_000 + sequence
     }
 
-    /// A connection of its own.
     fn connect(&self) -> Client {
         Client::new(self.nodes.clone(), self.client as usize, self.clients_are_careful)
     }
 
-    /// The same client once more, to do something else meanwhile.
+    /// Clones the context with an independent random generator, for a concurrent task of the same
+    /// client.
     fn fork(&mut self, part: u64) -> Context {
         Context { random: self.random.fork(part), ..self.clone() }
     }
@@ -148,19 +146,19 @@ impl Context {
         self.history.call(self.client, key, ask)
     }
 
-    /// Lets a little time pass.
+    /// Sleeps for a random think time of up to 25 ms.
     async fn pause(&mut self) {
         let pause = self.random.millis(0, 25);
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Simulated time since the beginning of the run, in milliseconds.
+/// Returns the simulated time since the start of the run, in milliseconds.
 fn now_ms() -> u64 {
     turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64
 }
 
-/// What a client was told, if it was told anything; `reply` understands the reply.
+/// Converts a request outcome into a history completion, using `reply` to interpret a reply.
 fn told(answer: Answer, reply: impl FnOnce(&Reply) -> Told) -> Told {
     match answer {
         Answer::Refused => Told::Refused,
@@ -169,7 +167,7 @@ fn told(answer: Answer, reply: impl FnOnce(&Reply) -> Told) -> Told {
     }
 }
 
-/// The lengths that appends were answered with.
+/// Parses the list length or lengths that appends returned.
 fn lengths(reply: &Reply) -> Told {
     let length = |reply: &Reply| reply.as_integer().expect("a length is a number") as u64;
     match reply {
@@ -178,13 +176,11 @@ fn lengths(reply: &Reply) -> Told {
     }
 }
 
-/// A list of numbers.
 fn list(reply: &Reply) -> Vec<u64> {
     let items = reply.as_slice().expect("a list is an array");
     items.iter().map(|item| number(item).expect("only numbers are in it")).collect()
 }
 
-/// A number that a client has written.
 fn number(reply: &Reply) -> Option<u64> {
     reply.as_str().and_then(|text| text.parse().ok())
 }

@@ -1,4 +1,5 @@
-//! Queues between clients: some push, others wait for what comes. Some go while they wait.
+//! Queue workload: producers push, and consumers pop with blocking commands. Some consumers
+//! disconnect while blocked.
 
 use std::time::Duration;
 
@@ -8,18 +9,18 @@ use super::{Context, now_ms, number, told};
 use crate::client::{Answer, Client};
 use crate::history::{Ask, Told};
 
-/// The name under which the history knows all queues.
+/// The hash tag of all queues, and their key in the history.
 const QUEUES: &str = "{queue}";
-/// The queues that all clients share, and how each is used: first in is first out in all.
+/// The commands for each shared queue. All queues are FIFO.
 const USES: [Use; 3] = [
     Use { push: "LPUSH", wait: "BRPOP", pop: "RPOP", side: "RIGHT" },
     Use { push: "RPUSH", wait: "BLPOP", pop: "LPOP", side: "LEFT" },
     Use { push: "RPUSH", wait: "BLPOP", pop: "LPOP", side: "LEFT" },
 ];
-/// How long a client waits for its reply beyond the time for which it asked the server to wait.
+/// How long a client waits for a reply beyond the command's own timeout.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The words of a queue.
+/// The commands that push to and pop from one queue.
 struct Use {
     push: &'static str,
     wait: &'static str,
@@ -27,13 +28,13 @@ struct Use {
     side: &'static str,
 }
 
-/// Works until it is told to stop.
+/// Runs one producer and two consumers until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let [mut one, mut other] = [context.fork(1), context.fork(2)];
     tokio::join!(produce(context), consume(&mut one), consume(&mut other));
 }
 
-/// Empties the queues.
+/// Drains the queues.
 pub async fn finish(context: &mut Context) {
     let mut client = context.connect();
     for (queue, words) in USES.iter().enumerate() {
@@ -80,7 +81,7 @@ async fn consume(context: &mut Context) {
     }
 }
 
-/// Returns whether there was nothing to pop.
+/// Sends a pop command and returns whether the queue was empty.
 async fn pop(
     context: &mut Context,
     client: &mut Client,
@@ -98,8 +99,8 @@ async fn pop(
     is_empty
 }
 
-/// What a pop of the queue called `key` was answered with. Those that wait also name the queue, and
-/// those that may pop several have a list of items.
+/// Parses the reply to a pop of queue `key`. Blocking pops also return the queue's name, and
+/// `BLMPOP` returns a list of items.
 fn popped(key: &str, reply: &Reply) -> Told {
     let (key, item) = match reply {
         Reply::Null => return Told::Popped(None),

@@ -1,19 +1,19 @@
-//! Reads and writes of a few registers, by `GET` and `SET`.
+//! Register workload: `GET` and `SET` on a few shared keys.
 
 use quoris_resp::Reply;
 
 use super::{Context, number, told};
 use crate::history::{Ask, Told};
 
-/// How many registers all clients share: few, so that they meet.
+/// The number of shared registers. It is small, so that clients contend.
 const REGISTERS: u64 = 6;
 
-/// Works until it is told to stop.
+/// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     let mut sequence = 0;
     while !context.stop.get() {
-        // A new set of registers now and then keeps each history short enough to search.
+        // Rotating the registers keeps each history short enough to search.
         let key = format!("register:{}:{}", sequence / 12, context.random.below(REGISTERS));
         sequence += 1;
         if context.random.percent(50) {

@@ -1,6 +1,8 @@
-//! A chain of lists: some push onto the first, others wait to move items from each to the next.
+//! Relay workload: producers push onto the first list of a chain, and blocking `BLMOVE` clients
+//! move items from each list to the next.
 //!
-//! What an unknown move has moved is in the next list, so nothing may be lost whatever happens.
+//! A move with an unknown outcome leaves its item in one of the two lists, so no item may ever be
+//! lost.
 
 use std::time::Duration;
 
@@ -10,20 +12,19 @@ use super::{Context, list, number, told};
 use crate::client::{Answer, Client};
 use crate::history::{Ask, Told};
 
-/// The name under which the history knows the chain.
+/// The hash tag of the chain's lists, and their key in the history.
 const CHAIN: &str = "{relay}";
-/// How many lists the chain has.
 const LISTS: usize = 3;
-/// How long a client waits for its reply beyond the time for which it asked the server to wait.
+/// How long a client waits for a reply beyond the command's own timeout.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Works until it is told to stop.
+/// Runs one producer and two movers until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let [mut one, mut other] = [context.fork(1), context.fork(2)];
     tokio::join!(produce(context), carry(&mut one, 0), carry(&mut other, 1));
 }
 
-/// Moves everything to the last list and reads that.
+/// Moves all items to the last list and reads it.
 pub async fn finish(context: &mut Context) {
     let mut client = context.connect();
     for from in 0..LISTS - 1 {
@@ -60,7 +61,7 @@ async fn carry(context: &mut Context, from: usize) {
     }
 }
 
-/// Returns whether there was nothing to move.
+/// Moves one item without blocking and returns whether the source was empty.
 async fn carry_one(context: &mut Context, client: &mut Client, from: usize) -> bool {
     let pending = context.call(CHAIN, Ask::Move);
     let words = ["LMOVE", &name(from), &name(from + 1), "LEFT", "RIGHT"];

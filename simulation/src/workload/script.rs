@@ -1,7 +1,8 @@
-//! Appends to two lists in one script that also counts them, and reads of both in one.
+//! Script workload: one Lua script appends to two lists and counts the appends, and another reads
+//! both lists.
 //!
-//! A script that the shard has run once is called by its digest from then on, whatever has happened
-//! to the leader, until the slot is in another shard.
+//! After a shard has run a script, clients call it with `EVALSHA`. That must keep working across
+//! failovers, until the slot migrates to another shard.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +12,9 @@ use super::{Context, lengths, list, told};
 use crate::client::{Answer, Client};
 use crate::history::{Ask, Told};
 
-/// How many pairs of lists all clients share.
 const PAIRS: u64 = 2;
-/// Appends to the lists and counts that; and rolls dice, which have to show every replica the same.
+/// Appends to both lists, increments a counter, and stores a random number that must be equal on
+/// all replicas.
 const APPEND: &str = "local lengths = {redis.call('INCR', KEYS[3])} \
     redis.call('SET', KEYS[4], math.random(1000000)) \
     for i = 1, 2 do lengths[i + 1] = redis.call('RPUSH', KEYS[i], ARGV[1]) end \
@@ -23,16 +24,16 @@ const READ: &str = "local lists = {} \
     for i = 1, 2 do lists[i] = redis.call('LRANGE', KEYS[i], 0, -1) end \
     return lists";
 
-/// A client and what it knows of the scripts.
+/// A client that tracks which scripts are cached on the server.
 struct Caller {
     client: Client,
-    /// Names of the scripts.
+    /// The SHA1 digests of `APPEND` and `READ`.
     digests: [String; 2],
-    /// Pairs with whose shard a script is known to be.
+    /// The list pairs and scripts for which the owning shard is known to have the script cached.
     loaded: BTreeSet<(u64, &'static str)>,
 }
 
-/// Works until it is told to stop.
+/// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut caller = Caller::new(context).await;
     let mut sequence = 0;
@@ -63,7 +64,7 @@ impl Caller {
         Caller { client, digests, loaded: BTreeSet::new() }
     }
 
-    /// Runs a script for a pair, by name if it is there already.
+    /// Runs a script on a pair of lists, usually by digest if the script is cached.
     async fn call(
         &mut self,
         context: &mut Context,
@@ -85,12 +86,12 @@ impl Caller {
         let words = [command, program, "4", &one, &other, &counter, &dice, value];
         let answer = self.client.request(&words).await;
         if matches!(&answer, Answer::Reply(Reply::Error(_))) {
-            // The pair's slot has moved to a shard that has never run the script. Every client library
-            // sends it whole then.
+            // NOSCRIPT: the slot migrated to a shard that has not seen the script. Like a client
+            // library, send the source next time.
             self.loaded.remove(&(pair, script));
             return Answer::Refused;
         }
-        // What only reads brings its script to one node, not into the log.
+        // EVAL_RO caches the script on one node only, because it bypasses the log.
         if matches!(answer, Answer::Reply(_)) && command == "EVAL" {
             self.loaded.insert((pair, script));
         }
@@ -98,7 +99,7 @@ impl Caller {
     }
 }
 
-/// Puts a script into the cache of whichever shard takes it, which tells the script's name.
+/// Sends `SCRIPT LOAD` to any shard and returns the script's digest.
 async fn load(client: &mut Client, script: &str) -> String {
     loop {
         if let Answer::Reply(digest) = client.request(&["SCRIPT", "LOAD", script]).await {

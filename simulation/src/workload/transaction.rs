@@ -1,4 +1,4 @@
-//! Appends to two lists in one transaction, and reads of both in one.
+//! Transaction workload: appends to two lists in one `MULTI`/`EXEC`, and reads both in another.
 
 use quoris_resp::Reply;
 
@@ -6,10 +6,9 @@ use super::{Context, lengths, list, told};
 use crate::client::{Answer, Client};
 use crate::history::{Ask, Told};
 
-/// How many pairs of lists all clients share.
 const PAIRS: u64 = 2;
 
-/// Works until it is told to stop.
+/// Runs until `context.stop` is set.
 pub async fn run(context: &mut Context) {
     let mut client = context.connect();
     let mut sequence = 0;

@@ -1,11 +1,10 @@
-//! Whether all nodes see one topology, and all replicas of a shard hold one state.
+//! Checks that all nodes have the same topology and that no replica has diverged.
 
 use std::collections::BTreeSet;
 
 use super::Finding;
 use crate::survey::Survey;
 
-/// Compares what the nodes say.
 pub fn judge(survey: &Survey) -> Vec<Finding> {
     let mut findings = judge_topology(survey);
     findings.extend(judge_states(survey));
@@ -18,15 +17,16 @@ fn judge_topology(survey: &Survey) -> Vec<Finding> {
     });
     let finding = |address| {
         Finding::degraded(
-            format!("{address} sees another topology than the newest one"),
-            "That lasts for a moment after a change. If it stays so, the node's bus connection \
-             (port and 10000) is cut: look at firewalls between the nodes.",
+            format!("{address} disagrees with the newest topology"),
+            "This is normal for a moment after a change. If it persists, the node's cluster \
+             bus (client port + 10000 by default) is blocked; check the firewalls between the \
+             nodes.",
         )
     };
     dissenters.map(|answer| finding(&answer.member.address)).collect()
 }
 
-/// Replicas compare their states by themselves; whoever is told of here is known to its shard.
+/// Reports the divergences that the replicas have found by comparing their digests.
 fn judge_states(survey: &Survey) -> Vec<Finding> {
     let named = |field: &str| -> BTreeSet<&str> {
         let lists = survey.reports().filter_map(|report| report.info.get(field));
@@ -38,9 +38,10 @@ fn judge_states(survey: &Survey) -> Vec<Finding> {
     let wrong = named("cluster_nodes_wrong");
     let differs = |id: &&str| {
         Finding::degraded(
-            format!("the state of {} differs from that of its shard", address(id)),
-            "It has stopped serving and rebuilds itself from the others; nothing is to be done for \
-             the data. Faulty memory is the likeliest cause: test that machine.",
+            format!("{} has diverged from the other replicas of its shard", address(id)),
+            "The node has stopped serving and is rebuilding from the other replicas; the data \
+             needs no repair. The most likely cause is faulty RAM, so test that machine's \
+             memory.",
         )
     };
     let mut findings: Vec<_> = wrong.iter().map(differs).collect();
@@ -48,9 +49,9 @@ fn judge_states(survey: &Survey) -> Vec<Finding> {
         named("cluster_nodes_at_odds").difference(&wrong).map(|id| address(id)).collect();
     if !at_odds.is_empty() {
         findings.push(Finding::degraded(
-            format!("the states of {} differ", at_odds.join(" and ")),
-            "There is no majority that says which is right, so both go on. `DEBUG DIGEST-VALUE \
-             key` on each shows where they differ; replace the one that is wrong.",
+            format!("replicas {} have diverged", at_odds.join(" and ")),
+            "No quorum shows which replica is correct, so they all keep serving. Run `DEBUG \
+             DIGEST-VALUE key` on each to find the difference, then replace the faulty node.",
         ));
     }
     findings
@@ -72,7 +73,7 @@ mod tests {
             info.insert("cluster_nodes_at_odds".into(), String::new());
         }
         let found = texts(&judge(&survey));
-        let one = "degraded: the state of 127.0.0.1:7001 differs from that of its shard";
+        let one = "degraded: 127.0.0.1:7001 has diverged from the other replicas of its shard";
         assert_eq!(found, [one]);
         for answer in &mut survey.answers[..3] {
             let info = &mut answer.report.as_mut().expect("it answered").info;
@@ -80,7 +81,7 @@ mod tests {
             info.insert("cluster_nodes_at_odds".into(), ids.join(","));
         }
         let found = texts(&judge(&survey));
-        assert_eq!(found, ["degraded: the states of 127.0.0.1:7000 and 127.0.0.1:7001 differ"]);
+        assert_eq!(found, ["degraded: replicas 127.0.0.1:7000 and 127.0.0.1:7001 have diverged"]);
     }
 
     #[test]
@@ -88,10 +89,10 @@ mod tests {
         let mut survey = survey(whole());
         let stale = survey.answers[4].report.as_mut().expect("it answered");
         stale.view.shards[0].members.swap(0, 1);
-        assert_eq!(judge(&survey), [], "the order of members says nothing");
+        assert_eq!(judge(&survey), [], "member order is irrelevant");
         let stale = survey.answers[4].report.as_mut().expect("it answered");
         stale.view.shards[0].slots = vec![(0, 8190)];
         let found = texts(&judge(&survey));
-        assert!(found[0].starts_with("degraded: 127.0.0.1:7004 sees another"), "{found:?}");
+        assert!(found[0].starts_with("degraded: 127.0.0.1:7004 disagrees with"), "{found:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Moves of slots that somebody has to look after.
+//! Checks for slot migrations that need attention.
 
 use super::Finding;
 use crate::{
@@ -8,18 +8,19 @@ use crate::{
     view::slot_count,
 };
 
-/// Looks at the jobs that have not ended; `entrance` is a node to ask.
+/// Reports active jobs that are paused or have restarted. `contact` is the node to name in
+/// suggested commands.
 pub fn judge_jobs(jobs: &[Job], entrance: &str) -> Vec<Finding> {
     jobs.iter().filter(|job| !job.has_ended()).filter_map(|job| judge(job, entrance)).collect()
 }
 
 fn judge(job: &Job, entrance: &str) -> Option<Finding> {
     let id = short(&job.id);
-    let name = format!("job {id}, which moves {},", counted(slot_count(&job.slots) as u64, "slot"));
+    let name = format!("migration {id} ({})", counted(slot_count(&job.slots) as u64, "slot"));
     if job.state == State::Paused {
         let finding = Finding::advice(
             format!("{name} is paused"),
-            "Its slots are served where they were. Let it go on, or cancel it.",
+            "The source shard still serves the slots. Resume or cancel the migration.",
         );
         return Some(finding.mended_by(format_args!("jobs resume {id} --node {entrance}")));
     }
@@ -29,9 +30,9 @@ fn judge(job: &Job, entrance: &str) -> Option<Finding> {
             reason => reason,
         };
         Finding::advice(
-            format!("{name} had to begin again: attempt {}, because {reason}", job.attempt),
-            "It goes on by itself, and nothing is lost. If it never ends, look at the shard whose \
-             leader changes.",
+            format!("{name} has restarted (attempt {}): {reason}", job.attempt),
+            "The migration continues automatically and no data is lost. If it never finishes, \
+             check the shard whose leader keeps changing.",
         )
         .mended_by(format_args!("jobs watch {id} --node {entrance}"))
     })
@@ -52,8 +53,8 @@ mod tests {
         assert_eq!(
             texts(&judge_jobs(&jobs, "n:1")),
             [
-                "advice: job b, which moves 100 slots, is paused",
-                "advice: job c, which moves 100 slots, had to begin again: attempt 3, because a leader changed",
+                "advice: migration b (100 slots) is paused",
+                "advice: migration c (100 slots) has restarted (attempt 3): a leader changed",
             ]
         );
     }

@@ -1,5 +1,5 @@
-//! What is wrong with a cluster, and what mends it: pure judgements of what its
-//! nodes have told. `check` counts them, `doctor` explains them.
+//! Health checks: pure functions that turn a [`ClusterStatus`] into findings with suggested fixes.
+//! `cluster-cli check` lists the findings and `cluster-cli doctor` explains them.
 
 mod agreement;
 mod jobs;
@@ -15,20 +15,18 @@ use serde::Serialize;
 pub use self::jobs::judge_jobs;
 use crate::{health::Group, survey::Survey};
 
-/// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// All is well, and could be better.
+    /// The cluster is healthy, but could be improved.
     Advice,
-    /// Everything is served, with less redundancy than meant.
+    /// Every slot is served, but with less redundancy than configured.
     Degraded,
     /// A shard or the topology group cannot commit, or some slots have no owner.
     Broken,
 }
 
 impl Severity {
-    /// The word for it.
     pub fn name(self) -> &'static str {
         match self {
             Self::Advice => "advice",
@@ -38,16 +36,15 @@ impl Severity {
     }
 }
 
-/// One thing that is not as it should be.
+/// One problem or recommendation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How bad it is.
     pub severity: Severity,
-    /// What.
+    /// A one-line description.
     pub text: String,
-    /// What follows from it, and what to do.
+    /// The impact and the recommended action.
     pub explanation: String,
-    /// The command that mends it; words in capitals are to be filled in.
+    /// A command that fixes the problem. Uppercase words are placeholders.
     pub command: Option<String>,
 }
 
@@ -68,20 +65,20 @@ impl Finding {
         Self::new(Severity::Advice, text, explanation)
     }
 
-    /// Names the command of the tool that mends it.
+    /// Attaches the `cluster-cli` subcommand that fixes the problem.
     fn mended_by(mut self, command: impl std::fmt::Display) -> Self {
         self.command = Some(format!("cluster-cli {command}"));
         self
     }
 }
 
-/// The worst that is wrong, if anything is; mere advice does not count.
+/// Returns the highest severity, ignoring advice.
 pub fn worst(findings: &[Finding]) -> Option<Severity> {
     let severities = findings.iter().map(|finding| finding.severity);
     severities.max().filter(|severity| *severity > Severity::Advice)
 }
 
-/// Everything that is to be said about a survey, the worst first.
+/// Runs all checks except [`check_jobs`] and returns the findings, most severe first.
 pub fn judge(survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(raft::judge(survey));
@@ -103,7 +100,7 @@ pub fn accepts_changes(survey: &Survey) -> bool {
     shards.chain([Group::topology(survey)]).all(|group| group.committer().is_some())
 }
 
-/// The worst first, otherwise as they were found.
+/// Sorts findings by descending severity. The sort is stable.
 pub fn sort(findings: &mut [Finding]) {
     findings.sort_by_key(|finding| Reverse(finding.severity));
 }

@@ -1,4 +1,4 @@
-//! What single nodes tell of their disks, memories, clocks and releases.
+//! Per-node checks: disk, memory, replication lag, clock and release.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +9,22 @@ use crate::{
     view::Member,
 };
 
-/// Expiry follows the leader's clock; so far apart, a failover would be noticed by it.
+/// Expiration uses the leader's clock, so a larger skew would be noticeable after a failover.
 const CLOCK_OFF_US: i64 = 1_000_000;
 
 /// A clock or a shard's time that is off by more than this degrades the cluster.
 const CLOCK_DEGRADED_US: i64 = 60_000_000;
 
-/// Some thousand entries are a second's work. More is a follower that cannot keep up.
+/// A few thousand entries take about a second to apply. A larger lag means that the follower cannot
+/// keep up.
 const LAG_ENTRIES: u64 = 10_000;
 
-/// Of its limit, or of the machine.
+/// The fraction of `maxmemory`, or else of system memory, above which a node is reported.
 const MEMORY_FULL: f64 = 0.9;
 
 const DISK_FULL: f64 = 0.9;
 
-/// Looks at each node that answered.
+/// Checks every node that responded.
 pub fn judge(survey: &Survey) -> Vec<Finding> {
     let answered = survey.view.members().filter_map(|it| Some((it, survey.report(&it.id)?)));
     let mut findings = Vec::new();
@@ -46,14 +47,14 @@ fn judge_disk(member: &Member, report: &Report) -> Option<Finding> {
     if says("rdb_last_bgsave_status", "err") {
         return Some(Finding::degraded(
             format!("{address} could not write its last snapshot"),
-            "Its log grows until one succeeds; it tries again by itself. Mostly the disk is full: \
-             the node's log has the reason.",
+            "Its log keeps growing until a snapshot succeeds; the node retries automatically. \
+             The usual cause is a full disk. See the node's log for the error.",
         ));
     }
     None
 }
 
-/// The nodes of a machine mostly share a disk, which is told once.
+/// Nodes on one host usually share a disk, so equal-sized disks on a host are reported once.
 fn judge_space(survey: &Survey) -> Vec<Finding> {
     let mut disks: BTreeMap<(&str, u64), (u64, Vec<&Member>)> = BTreeMap::new();
     for member in survey.view.members() {
@@ -74,7 +75,8 @@ fn judge_space(survey: &Survey) -> Vec<Finding> {
         };
         Finding::advice(
             format!("the disk of {whose} has {} left of {}", bytes(free), bytes(total)),
-            "A node whose disk is full stops acknowledging. Make room, or move the node.",
+            "A node with a full disk stops acknowledging writes. Free some space or move the \
+             node.",
         )
     })
     .collect()
@@ -93,7 +95,7 @@ fn judge_memory(member: &Member, report: &Report) -> Option<Finding> {
                 bytes(report.memory_bytes),
                 bytes(limit)
             ),
-            "Add a shard, and its share of the slots takes the keys along.",
+            "Add a shard; it takes over a share of the slots and their keys.",
         )
         .mended_by(format_args!("add-shard NEW:PORT NEW:PORT NEW:PORT --node {}", member.address))
     })
@@ -103,8 +105,8 @@ fn judge_lag(member: &Member, survey: &Survey) -> Option<Finding> {
     let lag = survey.lag(member).filter(|lag| *lag > LAG_ENTRIES)?;
     Some(Finding::advice(
         format!("{} is {} entries behind its leader", member.address, grouped(lag)),
-        "It catches up after a start. If it never does, its disk or its processor is slower than \
-         those of the others; until then it does not count as a copy of the newest writes.",
+        "Replication lag is normal after a restart. If it persists, the node's disk or CPU is \
+         slower than its peers'. A lagging replica does not hold the most recent writes.",
     ))
 }
 
@@ -112,8 +114,8 @@ fn judge_drain(member: &Member, report: &Report) -> Option<Finding> {
     let is_drained = number(&report.general, "quoris_draining") == Some(1);
     is_drained.then(|| {
         Finding::advice(
-            format!("{} is drained: it takes no leadership", member.address),
-            "That is right before maintenance, and ends when it is started again.",
+            format!("{} is drained and will not become a leader", member.address),
+            "This is expected during maintenance. Draining ends when the node restarts.",
         )
         .mended_by(format_args!("drain --undo {}", member.address))
     })
@@ -133,8 +135,8 @@ fn judge_shard_time(member: &Member, report: &Report) -> Option<Finding> {
             clock_severity(ahead_us),
             format!("the time of the shard led by {address} is {seconds:.1} s ahead of its clock"),
             format!(
-                "Keys with an absolute deadline expire that much too early. Correct the clocks, \
-                 then send CLUSTER RESETTIME to {address}."
+                "Keys with an absolute expiration time expire early by that amount. Correct \
+                 the clocks, then send CLUSTER RESETTIME to {address}."
             ),
         )
     })
@@ -153,12 +155,12 @@ fn judge_clocks(survey: &Survey) -> Vec<Finding> {
             Finding::new(
                 clock_severity(off),
                 format!(
-                    "the clock of {} is {:.1} s {direction} those of the others",
+                    "the clock of {} is {:.1} s {direction} the other nodes",
                     member.address,
                     off.abs() as f64 / 1e6
                 ),
-                "Keys expire by the clock of the shard's leader, too early or too late if that is \
-                 wrong. Let the machine follow a time server.",
+                "Keys expire by the shard leader's clock, so a skewed clock makes them expire \
+                 early or late. Synchronize the machine with NTP.",
             )
         })
     };
@@ -175,8 +177,8 @@ fn judge_releases(survey: &Survey) -> Option<Finding> {
     (releases.len() > 1).then(|| {
         Finding::advice(
             format!("the nodes run different releases: {}", told.join(", ")),
-            "That is right while they are upgraded one after the other. What is new works once all \
-             have the new one.",
+            "This is expected during a rolling upgrade. New features become available once \
+             all nodes are upgraded.",
         )
     })
 }
@@ -212,7 +214,7 @@ mod tests {
             ),
             (
                 &[("quoris_draining", "1")],
-                "advice: 127.0.0.1:7001 is drained: it takes no leadership",
+                "advice: 127.0.0.1:7001 is drained and will not become a leader",
             ),
         ];
         for (fields, expected) in cases {
@@ -239,7 +241,7 @@ mod tests {
         let moment = survey.answers[0].report.as_ref().expect("it answered").asked;
         for (place, answer) in survey.answers.iter_mut().enumerate() {
             let report = answer.report.as_mut().expect("it answered");
-            // They were asked one after the other, and that is no difference.
+            // Querying the nodes at different times must not count as skew.
             report.asked = moment + Duration::from_secs(place as u64);
             let off = if place == 4 { -2_500_000 } else { 0 };
             let time = 1_000_000_000 + 1_000_000 * place as i64 + off;
@@ -248,7 +250,7 @@ mod tests {
         let found = texts(&judge(&survey));
         assert_eq!(
             found,
-            ["advice: the clock of 127.0.0.1:7004 is 2.5 s behind those of the others"]
+            ["advice: the clock of 127.0.0.1:7004 is 2.5 s behind the other nodes"]
         );
     }
 

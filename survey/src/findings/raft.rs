@@ -77,11 +77,11 @@ fn cannot_commit(
         String::new()
     } else {
         let nodes = addresses(survey, &silent);
-        format!("Start these nodes again with their data directories: {nodes}. ")
+        format!("Restart these nodes with their data directories: {nodes}. ")
     };
     if size > 0 && answering * 2 <= size {
         return Finding::broken(
-            format!("{name} has lost its majority: {answering} of {size} voters answer"),
+            format!("{name} has lost its quorum: {answering} of {size} voters are reachable"),
             format!(
                 "{effect} {restart}No node can be added, removed or replaced until the quorum is back. \
                  If the directories are lost, keep those that remain, create a new cluster and restore \
@@ -93,7 +93,7 @@ fn cannot_commit(
         None if !group.is_known() => format!("no node of {name} reports its Raft state"),
         None => format!("{name} has no leader"),
         Some(leader) if survey.health(leader).is_none() => {
-            format!("the leader of {name}, {}, does not answer", addresses(survey, &[leader]))
+            format!("the leader of {name}, {}, is unreachable", addresses(survey, &[leader]))
         }
         Some(leader) => {
             format!("the leader of {name}, {}, cannot commit", addresses(survey, &[leader]))
@@ -106,7 +106,7 @@ fn cannot_commit(
 
 fn reconfiguring(name: &str) -> Finding {
     Finding::degraded(
-        format!("the voters of {name} are not yet those that the topology prescribes"),
+        format!("a membership change of {name} is still in progress"),
         "A node votes once it is reachable and has caught up. Until then the group may tolerate fewer \
          failures than its size suggests.",
     )
@@ -125,7 +125,7 @@ fn judge_member(
     let report = match &survey.answer(id)?.report {
         Ok(report) => report,
         Err(error) => {
-            let text = format!("{name} does not answer");
+            let text = format!("{name} is unreachable");
             if shard.replicates_to(id) {
                 let advice = "The node is running and receives the log, so check its client port, \
                               password and TLS settings.";
@@ -133,10 +133,10 @@ fn judge_member(
             }
             // Replacing a node needs a quorum in its shard and in the topology group.
             if shard.committer().is_none() || topology.committer().is_none() {
-                let advice = "Start it again with its data directory.";
+                let advice = "Restart it with its data directory.";
                 return Some(Finding::degraded(text, format!("{advice} Error: {error}")));
             }
-            let advice = "Start it again; if it is gone for good, put an empty node in its place.";
+            let advice = "Restart it, or replace it with an empty node if it is permanently lost.";
             let command = format!("replace-node {address} NEW:PORT --node {}", survey.entrance());
             let finding = Finding::degraded(text, format!("{advice} Error: {error}"));
             return Some(finding.mended_by(command));
@@ -199,7 +199,7 @@ fn judge_bus(survey: &Survey) -> Vec<Finding> {
     targets_by_sources.into_iter().map(finding).collect()
 }
 
-/// The client addresses of some nodes, as a list for people.
+/// Formats the client addresses of some nodes as an abbreviated list.
 fn addresses(survey: &Survey, ids: &[&str]) -> String {
     let address = |id: &&str| match survey.answer(id) {
         Some(answer) => answer.member.address.to_string(),
@@ -238,7 +238,7 @@ mod tests {
         let mut view = whole();
         view.shards[1].members[2].id = "silent".into();
         let findings = judge(&survey(view));
-        assert_eq!(texts(&findings), ["degraded: 127.0.0.1:7005 of shard B does not answer"]);
+        assert_eq!(texts(&findings), ["degraded: 127.0.0.1:7005 of shard B is unreachable"]);
         let command = "cluster-cli replace-node 127.0.0.1:7005 NEW:PORT --node 127.0.0.1:7000";
         assert_eq!(findings[0].command.as_deref(), Some(command));
     }
@@ -250,7 +250,7 @@ mod tests {
         view.shards[0].members[2].id = "silent 2".into();
         view.shards[1].members[2].id = "silent 5".into();
         let findings = super::super::judge(&survey(view));
-        let lost = "has lost its majority: 1 of 3 voters answer";
+        let lost = "has lost its quorum: 1 of 3 voters are reachable";
         let expected = ["shard A", "the topology group"].map(|it| format!("broken: {it} {lost}"));
         assert_eq!(texts(&findings)[..2], expected);
         assert!(findings[1].explanation.contains("127.0.0.1:7001, 127.0.0.1:7002."));
@@ -269,7 +269,7 @@ mod tests {
         let mut view = whole();
         view.shards[1].members[0].id = "silent".into();
         let found = texts(&judge(&survey(view)));
-        assert_eq!(found[0], "broken: the leader of shard B, 127.0.0.1:7003, does not answer");
+        assert_eq!(found[0], "broken: the leader of shard B, 127.0.0.1:7003, is unreachable");
     }
 
     #[test]

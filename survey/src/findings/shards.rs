@@ -1,4 +1,4 @@
-//! Whether each shard has a useful number of nodes, and whether they are spread so that one loss does not take too many of them.
+//! Checks shard sizes, replica placement across failure domains, and leader balance.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,6 @@ use crate::{
     view::{Member, Shard},
 };
 
-/// Looks at each shard by itself, and then at how they compare.
 pub fn judge(survey: &Survey) -> Vec<Finding> {
     let shards = survey.view.shards.iter().enumerate();
     let mut findings: Vec<Finding> =
@@ -20,15 +19,15 @@ pub fn judge(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-/// An even number adds a vote and no safety; and one shard with fewer nodes than the others was
-/// hardly meant.
+/// Reports an even size, which adds no fault tolerance, and a shard smaller than the largest, which
+/// is probably unintended.
 fn judge_size(place: usize, shard: &Shard, survey: &Survey) -> Option<Finding> {
     let largest = survey.view.shards.iter().map(|shard| shard.members.len()).max()?;
     let (size, letter) = (shard.members.len(), letter(place));
     let explanation = if size.is_multiple_of(2) {
-        format!("It survives the loss of {}, as it would with one node less.", (size - 1) / 2)
+        format!("It survives the loss of {}, no more than with one node fewer.", (size - 1) / 2)
     } else if size < largest {
-        format!("Others have {largest}, and survive more losses.")
+        format!("Other shards have {largest} nodes and tolerate more failures.")
     } else {
         return None;
     };
@@ -37,7 +36,8 @@ fn judge_size(place: usize, shard: &Shard, survey: &Survey) -> Option<Finding> {
     Some(Finding::advice(text, explanation).mended_by(command))
 }
 
-/// Where there is more than one host, or zone, none should hold the majority of a shard.
+/// If the cluster spans several hosts or zones, no single one should be needed for a shard's
+/// quorum.
 fn judge_spread(place: usize, shard: &Shard, survey: &Survey) -> Option<Finding> {
     let host = |member: &Member| Some(member.address.host.clone());
     let zone = |member: &Member| (!member.zone.is_empty()).then(|| member.zone.clone());
@@ -52,7 +52,8 @@ fn judge_spread(place: usize, shard: &Shard, survey: &Survey) -> Option<Finding>
     let crowd = crowded("host", &host).or_else(|| crowded("zone", &zone))?;
     let finding = Finding::advice(
         format!("shard {} has {crowd}", letter(place)),
-        "The shard stops when that is lost. Replace one of them by an empty node elsewhere.",
+        "The shard loses its quorum if that host or zone fails. Replace one of these nodes \
+         with an empty node elsewhere.",
     );
     Some(
         finding
@@ -60,7 +61,7 @@ fn judge_spread(place: usize, shard: &Shard, survey: &Survey) -> Option<Finding>
     )
 }
 
-/// Leaders do the work of a shard. After failures, some hosts may have more of them than others.
+/// Leaders do most of a shard's work, and failovers can concentrate them on a few hosts.
 fn judge_leaders(survey: &Survey) -> Option<Finding> {
     let host = |member: &Member| member.address.host.clone();
     let mut leaders: BTreeMap<String, usize> =
@@ -68,7 +69,7 @@ fn judge_leaders(survey: &Survey) -> Option<Finding> {
     for leader in survey.view.shards.iter().filter_map(Shard::leader) {
         *leaders.entry(host(leader)).or_default() += 1;
     }
-    // A step in the right direction: a follower on a host that leads at least two shards less.
+    // Look for an in-sync follower on a host with at least two leaders fewer.
     let steps = survey.view.shards.iter().filter_map(|shard| {
         let busy = shard.leader()?;
         let followers = shard.members.iter().filter(|it| survey.is_replicating(&it.id));
@@ -79,13 +80,14 @@ fn judge_leaders(survey: &Survey) -> Option<Finding> {
     let (_, busy, idle) = steps.max_by_key(|(difference, ..)| *difference)?;
     let finding = Finding::advice(
         format!(
-            "host {} leads {}, host {} {}",
+            "leaders are unbalanced: host {} leads {}, host {} leads {}",
             busy.address.host,
             counted(leaders[&host(busy)] as u64, "shard"),
             idle.address.host,
             leaders[&host(idle)]
         ),
-        "Leaders do most of the work. Moving the leadership costs clients a few milliseconds.",
+        "Leaders do most of the work. A leadership transfer delays clients by a few \
+         milliseconds.",
     );
     Some(finding.mended_by(format_args!("failover {}", idle.address)))
 }
@@ -127,7 +129,7 @@ mod tests {
     #[test]
     fn leaders_on_one_host_are_to_be_spread() {
         let findings = judge(&on_hosts(["a", "b", "c", "a", "b", "c"]));
-        assert_eq!(texts(&findings), ["advice: host a leads 2 shards, host b 0"]);
+        assert_eq!(texts(&findings), ["advice: leaders are unbalanced: host a leads 2 shards, host b leads 0"]);
         assert_eq!(findings[0].command.as_deref(), Some("cluster-cli failover b:7004"));
         assert_eq!(judge(&on_hosts(["a", "b", "c", "b", "a", "c"])), []);
     }

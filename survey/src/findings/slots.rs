@@ -1,4 +1,4 @@
-//! Whether every slot has an owner, and no shard far more of them than another.
+//! Checks slot coverage and slot balance.
 
 use super::Finding;
 use crate::{
@@ -8,17 +8,17 @@ use crate::{
     view::{SLOT_COUNT, slot_ranges},
 };
 
-/// Somebody may want it so; from a tenth off on, it is worth a word.
+/// The relative deviation from an even share that is reported. It may be intended, so it is only
+/// advice.
 const UNEVEN: f64 = 0.1;
 
-/// Looks at who owns what.
 pub fn judge(survey: &Survey) -> Vec<Finding> {
     let gaps = survey.view.uncovered();
     if !gaps.is_empty() {
         return vec![Finding::broken(
             format!("no shard owns slots {}", slot_ranges(&gaps)),
-            "Their keys can be neither read nor written. Slots are never without an owner in a \
-             cluster that was formed by `cluster-cli create`: look into the logs of the nodes.",
+            "Their keys can be neither read nor written. A cluster formed by `cluster-cli \
+             create` always covers all slots, so check the nodes' logs.",
         )];
     }
     let shards = survey.view.shards.iter().map(crate::view::Shard::slot_count).enumerate();
@@ -27,8 +27,8 @@ pub fn judge(survey: &Survey) -> Vec<Finding> {
     let Some((place, count)) = uneven.min_by_key(|(_, count)| *count) else { return Vec::new() };
     let finding = Finding::advice(
         format!("shard {} has {} of {SLOT_COUNT}", letter(place), counted(count as u64, "slot")),
-        "The shards have different numbers of slots. If that is not meant, even them out; `--by \
-         keys`, `bytes` or `load` looks at more than their number.",
+        "Slots are unevenly distributed. If that is not intended, rebalance them. Use `--by \
+         keys`, `bytes` or `load` to balance by something other than slot count.",
     );
     vec![finding.mended_by(format_args!("rebalance --node {}", survey.entrance()))]
 }

@@ -1,5 +1,5 @@
-//! A follower that was away while the shard grew: how long until it is equal again, and what clients
-//! of the leader notice.
+//! Follower catch-up: how long a restarted follower takes to get in sync, and the effect on client
+//! latency at the leader.
 
 use std::net::SocketAddr;
 use std::thread;
@@ -17,10 +17,10 @@ use crate::servers::{Durability, quoris_arguments};
 use crate::steady::{Steady, percentile};
 
 const VALUE_BYTES: usize = 100;
-/// Each writes a thousand times a second.
+/// Each connection writes 1,000 times per second.
 const CONNECTIONS: usize = 5;
 
-/// Stores every key once, through a few connections.
+/// Writes every key once, using several connections.
 fn fill(address: SocketAddr, keys: u64) -> Result<()> {
     const FILLERS: u64 = 4;
     thread::scope(|scope| {
@@ -35,11 +35,11 @@ fn fill(address: SocketAddr, keys: u64) -> Result<()> {
                 })
             })
             .collect();
-        fillers.into_iter().try_for_each(|filler| filler.join().expect("it does not panic"))
+        fillers.into_iter().try_for_each(|filler| filler.join().expect("no panic"))
     })
 }
 
-/// Prints the table.
+/// Runs the benchmark and prints its table.
 pub fn run(effort: Effort) -> Result<()> {
     let keys = if effort.quick { 2_000_000 } else { 20_000_000 };
     let mut cluster = Cluster::start(1, 3, &quoris_arguments(Durability::Memory));
@@ -72,7 +72,7 @@ pub fn run(effort: Effort) -> Result<()> {
     let ended = Instant::now();
     let samples = load.end()?;
     let of = |range, share| percentile(&samples, range, share).as_secs_f64() * 1000.0;
-    println!("| equal after | writes | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|");
+    println!("| caught up after | writes | p50 | p99 | p99.9 | slowest |\n|---|---|---|---|---|---|");
     for (name, range) in [("before", [quiet, begun]), ("meanwhile", [begun, ended])] {
         let took = (range[1] - range[0]).as_secs_f64();
         let took = if name == "before" { String::new() } else { format!("{took:.1} s") };

@@ -1,9 +1,8 @@
-//! Commands on collections, at pipeline 16: one node beside one redis-server, neither waiting for the
-//! disk.
+//! Collection commands at pipeline depth 16: one node against one redis-server, both without fsync.
 //!
-//! Reads go to a few big collections, writes to a thousand smaller ones that grow as the run goes
-//! on. Members and fields are twelve bytes long. What is removed is put there by the same pipeline,
-//! so that nothing runs empty however fast a server is.
+//! Reads target a few large collections, and writes target 1,000 smaller ones that grow during the
+//! run. Members and fields are 12 bytes long. Each pop is paired with a push in the same pipeline,
+//! so no list runs empty.
 
 use anyhow::Result;
 
@@ -12,16 +11,16 @@ use crate::requests::{Numbered, Word as _, begin, request};
 use crate::servers::{self, Durability, Server};
 use crate::{Effort, table};
 
-/// How many elements the big collections have.
+/// The number of elements in each large collection.
 const ELEMENTS: u64 = 100_000;
-/// How many small collections are written to.
+/// The number of small collections per type.
 const KEYS: u64 = 1000;
 
 fn member(random: u64) -> Numbered {
     Numbered { before: "m", number: random % ELEMENTS, digits: 11, behind: "" }
 }
 
-/// The key of a small collection; `before` ends with a colon.
+/// Returns the key of a random small collection. `prefix` ends with a colon.
 fn small(before: &'static str, random: u64) -> Numbered {
     Numbered { before, number: (random >> 32) % KEYS, digits: 4, behind: "" }
 }
@@ -145,12 +144,12 @@ const WRITES: &[Case] = &[
 
 const PLACES: u64 = 10_000;
 
-/// Places on a grid of half a degree.
+/// Returns the coordinates of a point on a half-degree grid.
 fn place(number: u64) -> (f64, f64) {
     ((number % 200) as f64 / 2.0 - 50.0, (number / 200) as f64 / 2.0 - 12.5)
 }
 
-/// Prints the table.
+/// Runs the benchmark and prints its table.
 pub fn run(effort: Effort) -> Result<()> {
     table::head("Collections at pipeline 16, 50 connections, `appendfsync no`");
     servers::pin_load();
@@ -167,7 +166,7 @@ pub fn run(effort: Effort) -> Result<()> {
             value_bytes: 0,
             keys: KEYS,
         };
-        // A release that does not have the command yet still measures the others.
+        // Skip commands that this build does not support.
         match load::probe(ours.address, case)?.as_error() {
             Some(error) => table::gap(case.name, error),
             None => table::row(case.name, &table::duel(&ours, &theirs, &load, effort)?),
@@ -178,7 +177,7 @@ pub fn run(effort: Effort) -> Result<()> {
     Ok(())
 }
 
-/// Makes the big collections.
+/// Creates the large collections.
 fn fill(server: &Server) -> Result<()> {
     load::fill(server.address, ELEMENTS, |out, n| request!(out, "ZADD", "zset", n, member(n)))?;
     load::fill(server.address, ELEMENTS, |out, n| request!(out, "HSET", "hash", member(n), "v"))?;

@@ -1,5 +1,5 @@
-//! A node at `maxmemory`: how fast writes are that push other keys out, how far the limit is
-//! overstepped, and which keys stay ([`crate::hits`]).
+//! Behavior at `maxmemory`: the throughput of writes that cause evictions, the overshoot of the
+//! limit, and the [hit ratio](crate::hit_rate).
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -14,13 +14,13 @@ use crate::requests::{Numbered, request};
 use crate::servers::{self, Durability, Server};
 use crate::{Effort, hits, table};
 
-/// What there is room for in these cases, beside what a server uses when it is empty.
+/// The memory available for data, on top of what an empty server uses.
 const ROOM_BYTES: u64 = 100 << 20;
-/// A hundred bytes.
+/// A 100-byte value.
 const VALUE: &str = "0123456789012345678901234567890123456789012345678901234567890123456789012345678\
      901234567890123456789";
 
-/// Sets a key that has never been there, so that every write needs room.
+/// Always sets a new key, so that every write forces an eviction.
 const SET: Case = Case {
     name: "SET",
     reply_lines: 1,
@@ -31,14 +31,14 @@ const SET: Case = Case {
     },
 };
 
-/// Prints the tables.
+/// Runs the benchmarks and prints their tables.
 pub fn run(effort: Effort) -> Result<()> {
     speed(effort)?;
     hits::run(effort)?;
     hits::over_failover(effort)
 }
 
-/// Writes at full speed, all of which need room that others have to make.
+/// Measures write throughput and peak memory while every write forces an eviction.
 fn speed(effort: Effort) -> Result<()> {
     table::head("Writes at `maxmemory`, 50 connections, `appendfsync no`");
     servers::pin_load();
@@ -74,12 +74,13 @@ fn speed(effort: Effort) -> Result<()> {
         }
     }
     servers::unpin_load();
-    println!("\n| most memory meanwhile, against the limit | data | resident |\n|---|---|---|");
+    println!("\n| peak memory, relative to the limit | data | resident |\n|---|---|---|");
     println!("{}\n", peaks.join("\n"));
     Ok(())
 }
 
-/// Gives a server that is empty room for so many bytes, and says what goes for more. Returns the limit.
+/// Sets the eviction policy, and `maxmemory` to the current usage plus `room_bytes`. Returns the
+/// limit.
 pub fn limit(address: SocketAddr, room_bytes: u64, policy: &str) -> Result<u64> {
     let mut wire = Wire::connect(address)?;
     let bytes = data_bytes(&mut wire)? + room_bytes;
@@ -90,7 +91,7 @@ pub fn limit(address: SocketAddr, room_bytes: u64, policy: &str) -> Result<u64> 
     Ok(bytes)
 }
 
-/// Writes until keys have to go.
+/// Writes until 100,000 keys have been evicted.
 fn fill(server: &Server, load: &Load) -> Result<()> {
     let mut wire = Wire::connect(server.address)?;
     while figure(&mut wire, "stats", "evicted_keys")? < 100_000 {
@@ -99,16 +100,16 @@ fn fill(server: &Server, load: &Load) -> Result<()> {
     Ok(())
 }
 
-/// The most memory that was seen in use.
+/// Peak memory usage in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Peak {
-    /// What `maxmemory` is about.
+    /// The memory that counts toward `maxmemory`.
     data: u64,
-    /// The process as a whole.
+    /// The resident set size.
     resident: u64,
 }
 
-/// Looks at a server's memory all the time while it is under load.
+/// Samples a server's memory usage every 5 ms under load.
 fn peak(server: &Server, load: &Load, turn: Duration) -> Result<Peak> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -124,11 +125,11 @@ fn peak(server: &Server, load: &Load, turn: Duration) -> Result<Peak> {
         let measured = load::run(server.address, load, turn);
         is_over.store(true, Relaxed);
         measured?;
-        watching.join().expect("it does not panic")
+        watching.join().expect("no panic")
     })
 }
 
-/// What a server holds against its limit.
+/// Returns the memory that counts toward `maxmemory`.
 fn data_bytes(wire: &mut Wire) -> Result<u64> {
     let memory = text(&wire.call(&["INFO", "memory"])?);
     let used = field(&memory, "used_memory")?;

@@ -1,5 +1,5 @@
-//! Kills the leader of a shard again and again, and has it hand over as often, as seen by a client that
-//! follows redirects.
+//! Failover time: repeatedly transfers leadership and kills the leader, and measures the outage
+//! seen by a client that follows redirects.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -21,12 +21,12 @@ pub fn run(effort: Effort) -> Result<()> {
     let handed_over: Result<Vec<_>> = (0..rounds).map(|_| hand_over(&mut writer)).collect();
     let refused = writer.refused;
     report("`CLUSTER FAILOVER`", handed_over?, &writer)?;
-    println!("Writes refused with anything but `MOVED` meanwhile: {refused}\n");
+    println!("Writes rejected with an error other than `MOVED`: {refused}\n");
     let killed: Result<Vec<_>> = (0..rounds).map(|_| kill(&mut cluster, &mut writer)).collect();
     report("`kill -9` of a leader", killed?, &writer)
 }
 
-/// Has a follower take over, and returns the longest time without a write that succeeded.
+/// Runs `CLUSTER FAILOVER` on a follower and returns the longest gap between successful writes.
 fn hand_over(writer: &mut Writer) -> Result<Duration> {
     for _ in 0..100 {
         writer.write_until_ok()?;
@@ -43,7 +43,7 @@ fn hand_over(writer: &mut Writer) -> Result<Duration> {
     Ok(longest)
 }
 
-/// Kills the leader, and returns how long it takes until a write succeeds.
+/// Kills the leader and returns the time until the next successful write.
 fn kill(cluster: &mut Cluster, writer: &mut Writer) -> Result<Duration> {
     for _ in 0..100 {
         writer.write_until_ok()?;
@@ -64,7 +64,7 @@ fn report(what: &str, mut outages: Vec<Duration>, writer: &Writer) -> Result<()>
     outages.sort_unstable();
     let rounds = outages.len();
     println!("### {what}, {rounds} times, {} writes acknowledged\n", writer.written);
-    println!("| least | median | most | acknowledged writes missing |\n|---|---|---|---|");
+    println!("| min | median | max | acknowledged writes missing |\n|---|---|---|---|");
     println!(
         "| {} ms | **{} ms** | {} ms | {missing} |\n",
         outages[0].as_millis(),
@@ -74,17 +74,17 @@ fn report(what: &str, mut outages: Vec<Duration>, writer: &Writer) -> Result<()>
     Ok(())
 }
 
-/// Writes numbered keys, one after another, wherever the leader is.
+/// Writes sequentially numbered keys to the current leader.
 struct Writer {
     addresses: Vec<SocketAddr>,
     at: usize,
     written: u64,
-    /// Writes that were answered, but neither done nor redirected.
+    /// The number of writes rejected with an error other than `MOVED`.
     refused: u64,
 }
 
 impl Writer {
-    /// Writes the next key, however often that has to be tried.
+    /// Writes the next key, retrying for up to 30 seconds.
     fn write_until_ok(&mut self) -> Result<()> {
         let deadline = Instant::now() + Duration::from_secs(30);
         while Instant::now() < deadline {
@@ -110,7 +110,7 @@ impl Writer {
         self.at = known.unwrap_or((self.at + 1) % self.addresses.len());
     }
 
-    /// How many of the acknowledged keys the leader does not have.
+    /// Counts the acknowledged keys that are missing on the leader.
     fn missing(&self) -> Result<u64> {
         let mut missing = 0;
         for key in 0..self.written {

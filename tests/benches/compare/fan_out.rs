@@ -1,4 +1,4 @@
-//! One publisher, many subscribers: as fast as all of them have what was published.
+//! Pub/sub fan-out: the throughput from one publisher to many subscribers.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -11,14 +11,14 @@ use quoris_tests::wire::Wire;
 
 use crate::load::Measured;
 
-/// How many listen.
 pub const SUBSCRIBERS: usize = 100;
-/// Messages that are published at once.
+/// The number of messages per pipeline.
 const PIPELINE: usize = 16;
 const PUBLISH: &[u8] = b"*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$16\r\n0123456789abcdef\r\n";
 const MESSAGE: &[u8] = b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$16\r\n0123456789abcdef\r\n";
 
-/// Publishes for one turn. The next messages go out when every subscriber has the ones before.
+/// Publishes for one round. Each pipeline is sent after all subscribers have received the previous
+/// one.
 pub fn run(address: SocketAddr, turn: Duration) -> Result<Measured> {
     let mut crowd = Crowd::subscribe(address)?;
     let mut publisher = Wire::connect(address)?;
@@ -31,7 +31,7 @@ pub fn run(address: SocketAddr, turn: Duration) -> Result<Measured> {
         for _ in 0..PIPELINE {
             let heard = publisher.reply()?.as_integer();
             if heard != Some(SUBSCRIBERS as i64) {
-                bail!("{heard:?} subscribers were there");
+                bail!("unexpected subscriber count: {heard:?}");
             }
         }
         latencies_us.push(begun.elapsed().as_micros() as u32);
@@ -45,7 +45,6 @@ pub fn run(address: SocketAddr, turn: Duration) -> Result<Measured> {
     }
 }
 
-/// Those who listen.
 struct Crowd {
     poll: Poll,
     events: Events,
@@ -71,7 +70,7 @@ impl Crowd {
         Ok(Crowd { poll, events, members, buffer })
     }
 
-    /// Waits until everybody has a pipeline of messages.
+    /// Waits until every subscriber has received one pipeline of messages.
     fn hear(&mut self) -> Result<()> {
         let mut missing = SUBSCRIBERS * PIPELINE * MESSAGE.len();
         while missing > 0 {

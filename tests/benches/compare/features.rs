@@ -1,4 +1,5 @@
-//! What a feature costs: TLS beside Redis's, and the others beside a node without them.
+//! The overhead of optional features: TLS compared with Redis, and ACL rules and a Redis replica
+//! compared with a node without them.
 
 use std::fs;
 use std::time::Duration;
@@ -19,7 +20,7 @@ const KEYS: u64 = 100_000;
 const TWENTY_RULES: &str = "resetkeys resetchannels -@all +@read +@write +@connection +@admin +info \
      -keys -flushall -flushdb -sort -debug &news:* &chat:* ~cart:* ~user:* %R~shared:* ~job:* ~key:*";
 
-/// Prints the tables.
+/// Runs the benchmarks and prints their tables.
 pub fn run(effort: Effort) -> Result<()> {
     servers::pin_load();
     tls(effort)?;
@@ -34,12 +35,12 @@ pub fn run(effort: Effort) -> Result<()> {
     order(&with, &format!("ACL SETUSER default {TWENTY_RULES}"))?;
     duel("GET by a user with 20 rules", Kind::Get)?;
     order(&with, "ACL SETUSER default allkeys allchannels +@all")?;
-    // It shares the core of the load, so only the CPU time says something.
+    // The replica shares a core with the load generator, so only the CPU time is meaningful.
     let replica = Redis::start(&["--replicaof", "127.0.0.1", &with.address.port().to_string()]);
-    wait::until("it follows", || {
+    wait::until("the replica is online", || {
         info::<String>(replica.address(), "master_link_status").filter(|status| status == "up")
     });
-    duel("SET while a Redis follows", Kind::Set)?;
+    duel("SET with a Redis replica attached", Kind::Set)?;
     servers::unpin_load();
     println!();
     Ok(())
@@ -52,7 +53,7 @@ fn order(server: &Server, line: &str) -> Result<()> {
 }
 
 fn tls(effort: Effort) -> Result<()> {
-    table::head("By TLS, asked by redis-benchmark");
+    table::head("TLS, measured with redis-benchmark");
     let (dir, identity) = (TempDir::new()?, Authority::new("bench").issue("server"));
     let file = dir.path().join("server.pem");
     fs::write(&file, identity.certificate + &identity.key)?;
@@ -72,7 +73,7 @@ fn tls(effort: Effort) -> Result<()> {
                 tool::run("redis-benchmark", &line.split(' ').collect::<Vec<_>>(), "").success();
             let cells: Vec<f64> = told.split('"').filter_map(|cell| cell.parse().ok()).collect();
             let [rate, _, _, p50, _, p99, _] = cells[..].try_into()?;
-            // A duel takes a sixth of each turn for its warm-up.
+            // `compare_with` assumes that one sixth of each round is warm-up.
             let requests = requests * 5 / 6;
             let times = [requests as f64 / rate, p50 / 1000.0, p99 / 1000.0];
             let [elapsed, p50, p99] = times.map(Duration::from_secs_f64);

@@ -1,8 +1,8 @@
-//! Which keys stay at `maxmemory`, as seen by clients that use a server as a cache: they ask for a key,
-//! and set it if it is not there.
+//! Cache hit ratio at `maxmemory` with cache-aside clients, which `GET` a key and `SET` it on a
+//! miss.
 //!
-//! All servers get the same requests at the same time, and at no more than a fixed rate, because what
-//! was used last is known to a second.
+//! All servers receive the same requests at the same time. The rate is capped because the LRU clock
+//! has a resolution of one second.
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -20,17 +20,17 @@ use crate::requests::{Numbered, request};
 use crate::servers::{self, Durability, quoris_arguments};
 use crate::traces::{Asked, Trace, Traces};
 
-/// What there is room for beside what a server uses when it is empty: a fifth of all keys or less.
+/// The memory available for data, on top of what an empty server uses. It fits at most a fifth of
+/// the keys.
 const ROOM_BYTES: u64 = 32 << 20;
 const VALUE_BYTES: usize = 900;
-/// Requests that are sent at a time.
 const PIPELINE: usize = 100;
-/// Of each server.
+/// The request rate per server.
 const REQUESTS_PER_SECOND: usize = 30_000;
 
 const POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-lrm"];
 
-/// Prints the table.
+/// Runs the benchmark and prints its table.
 pub fn run(effort: Effort) -> Result<()> {
     println!("### Hit ratios at `maxmemory`, the same requests to both\n");
     println!("| requests | policy | Quoris | Redis | difference |\n|---|---|---|---|---|");
@@ -41,7 +41,7 @@ pub fn run(effort: Effort) -> Result<()> {
         for policy in POLICIES {
             for server in [servers::quoris_anywhere(), servers::redis_anywhere()?] {
                 let limited = limit(server.address, ROOM_BYTES, policy);
-                // A release that does not have the policy yet still measures the others.
+                // Skip policies that this build does not support.
                 clients.push(limited.and_then(|_| Client::connect(server.address)));
                 servers.push(server);
             }
@@ -65,7 +65,7 @@ pub fn run(effort: Effort) -> Result<()> {
     Ok(())
 }
 
-/// Sends a trace to all clients' servers; what counts is the second half.
+/// Sends a trace to all servers. The first half is warm-up and is not counted.
 fn play(mut trace: Trace<'_>, clients: &mut [Result<Client>], seconds: usize) -> Result<()> {
     let batches = seconds * REQUESTS_PER_SECOND / PIPELINE;
     let begun = Instant::now();
@@ -82,14 +82,14 @@ fn play(mut trace: Trace<'_>, clients: &mut [Result<Client>], seconds: usize) ->
     Ok(())
 }
 
-/// Waits until it is time for the batch behind this one.
+/// Sleeps until the batch after batch `number` is due.
 fn pace(begun: Instant, number: usize) {
     let due =
         Duration::from_secs_f64(((number + 1) * PIPELINE) as f64 / REQUESTS_PER_SECOND as f64);
     thread::sleep(due.saturating_sub(begun.elapsed()));
 }
 
-/// Kills the leader of three nodes, and compares the hit ratio before with that after.
+/// Kills the leader of a three-node shard and compares the hit ratio before and after.
 pub fn over_failover(effort: Effort) -> Result<()> {
     println!("### Hit ratio over a failover: three nodes, their leader is killed\n");
     println!("| policy | before | the second after | the ten seconds after | difference |");
@@ -141,16 +141,16 @@ fn takes_writes(address: SocketAddr) -> bool {
     matches!(reply, Ok(Reply::Simple(_)))
 }
 
-/// What a client waits for.
+/// A reply that the client is waiting for.
 #[derive(Clone, Copy, Debug)]
 enum Awaited {
-    /// A value; whether it counts if it is there.
+    /// The reply to a `GET`.
     Value(Asked),
-    /// That something has been set.
+    /// The reply to a `SET`.
     Done,
 }
 
-/// Somebody who uses a server as a cache.
+/// A cache-aside client.
 struct Client {
     stream: TcpStream,
     out: Vec<u8>,
@@ -176,17 +176,15 @@ impl Client {
         })
     }
 
-    /// Counts from zero again.
     fn forget(&mut self) {
         (self.asked, self.found) = (0, 0);
     }
 
-    /// Of a hundred requests so many found their key.
+    /// Returns the hit ratio in percent.
     fn ratio(&self) -> f64 {
         self.found as f64 * 100.0 / self.asked as f64
     }
 
-    /// Sends requests.
     fn ask(&mut self, batch: &[Asked]) -> Result<()> {
         for asked in batch {
             if asked.writes {
@@ -199,14 +197,14 @@ impl Client {
         self.send()
     }
 
-    /// Takes the answers, and sets what was not there.
+    /// Reads the replies and sets the keys that missed.
     fn set_missing(&mut self) -> Result<()> {
         let missing = self.answers()?;
         missing.into_iter().for_each(|key| self.set(key));
         self.send()
     }
 
-    /// Waits until everything is set.
+    /// Waits for the outstanding `SET` replies.
     fn finish(&mut self) -> Result<()> {
         self.answers().map(drop)
     }
@@ -222,7 +220,7 @@ impl Client {
         Ok(())
     }
 
-    /// Takes all replies that are due; returns the keys that were not there.
+    /// Reads all outstanding replies and returns the keys that missed.
     fn answers(&mut self) -> Result<Vec<u64>> {
         let (mut missing, mut at, mut piece) = (Vec::new(), 0, vec![0; 64 * 1024]);
         while let Some(awaited) = self.awaited.front() {

@@ -1,4 +1,4 @@
-//! What a connection costs that does nothing: how much the resident set grows.
+//! Memory per idle connection, measured as growth of the resident set.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -8,15 +8,15 @@ use quoris_tests::wire::Wire;
 
 use crate::servers::{self, Durability, Server};
 
-/// How many there are. The limit on open files has to allow for them: `ulimit -n 20000`.
+/// Requires a sufficient limit on open files, such as `ulimit -n 20000`.
 const CONNECTIONS: usize = 10_000;
 
-/// What a connection has said last.
+/// The state in which the connections idle.
 struct Case {
     name: &'static str,
-    /// What connection number so-and-so says.
+    /// Returns the request for the connection with the given number.
     says: fn(usize) -> String,
-    /// Bytes of the answer, if there is one.
+    /// Returns the length of the reply in bytes, or 0 if the request blocks.
     answer: fn(usize) -> usize,
 }
 
@@ -34,7 +34,7 @@ const CASES: [Case; 3] = [
     },
 ];
 
-/// Prints the table.
+/// Runs the benchmark and prints its table.
 pub fn run() -> Result<()> {
     println!("### Memory of {CONNECTIONS} idle connections: growth of the resident set\n");
     println!("| bytes for a connection | Quoris | Redis | ratio |\n|---|---|---|---|");
@@ -58,7 +58,7 @@ fn per_connection(server: &Server, case: &Case) -> Result<f64> {
         stream.read_exact(&mut vec![0; (case.answer)(number)]).context("no answer")?;
         idle.push(stream);
     }
-    // Redis gives buffers back that were not used for two seconds.
+    // Redis shrinks buffers that have been idle for two seconds.
     std::thread::sleep(std::time::Duration::from_secs(6));
     let clients = asking.call(&["CLIENT", "LIST"])?;
     let clients = clients.as_str().map_or(0, |list| list.lines().count());

@@ -1,8 +1,8 @@
-//! The load generator: one thread, many connections, a closed loop.
+//! The closed-loop load generator: one thread with many connections.
 //!
-//! Each connection sends a pipeline of commands and waits for all replies before the next. All
-//! replies of a case have the same number of lines, so that counting line breaks is enough to know
-//! when a pipeline is answered; an error ends the run with the reply in the message.
+//! Each connection sends a pipeline and waits for all its replies before sending the next. All
+//! replies of a case have the same number of lines, so counting line breaks suffices to detect
+//! completion. An error reply aborts the run.
 
 use std::fmt;
 use std::io::{ErrorKind, Read, Write};
@@ -21,15 +21,15 @@ pub enum Kind {
     Get,
     /// `SET key value`.
     Set,
-    /// Something else.
+    /// A custom command.
     Of(&'static Case),
 }
 
-/// A command of a benchmark, made from a random number.
+/// A benchmark command that is generated from a random number.
 pub struct Case {
-    /// What it is called in the report.
+    /// The label in the report.
     pub name: &'static str,
-    /// How many lines its reply has.
+    /// The number of lines in the reply.
     pub reply_lines: usize,
     /// Appends a request.
     pub encode: fn(&mut Vec<u8>, u64),
@@ -41,10 +41,9 @@ impl fmt::Debug for Case {
     }
 }
 
-/// One case.
+/// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// The command.
     pub kind: Kind,
     /// Open connections.
     pub connections: usize,
@@ -52,25 +51,24 @@ pub struct Load {
     pub pipeline: usize,
     /// Length of each value in bytes.
     pub value_bytes: usize,
-    /// How many different keys there are, of 16 bytes each.
+    /// The number of distinct 16-byte keys.
     pub keys: u64,
 }
 
-/// What one turn measured.
+/// The result of one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Measured {
-    /// Requests answered.
+    /// The number of completed requests.
     pub requests: u64,
-    /// For how long.
     pub elapsed: Duration,
     /// Median time from sending a pipeline to its last reply.
     pub p50: Duration,
-    /// The same, for the slowest hundredth.
+    /// The 99th percentile of the same latency.
     pub p99: Duration,
 }
 
 impl Measured {
-    /// What comes of so many requests in so long, and of the time that each pipeline took.
+    /// Computes the percentiles from per-pipeline latencies.
     pub fn new(requests: u64, elapsed: Duration, latencies_us: &mut [u32]) -> Self {
         latencies_us.sort_unstable();
         let at = |share: f64| {
@@ -101,8 +99,8 @@ pub fn populate(address: SocketAddr, keys: u64, value_bytes: usize) -> Result<()
     fill(address, keys, |out, key| encode(out, Kind::Set, key, &value))
 }
 
-/// Sends the requests made from 0 to `count`, each of which is answered by one line or by a bulk
-/// string that holds no line break.
+/// Sends the requests that `encode` generates for `0..count`, in pipelines of 512. Fails on an
+/// error reply.
 pub fn fill(
     address: SocketAddr,
     count: u64,
@@ -134,7 +132,7 @@ pub fn fill(
     Ok(())
 }
 
-/// What a server answers to one request of a case.
+/// Sends one request of a case and returns the reply.
 pub fn probe(address: SocketAddr, case: &Case) -> Result<Reply> {
     let mut stream = std::net::TcpStream::connect(address)?;
     let mut out = Vec::new();
@@ -152,7 +150,7 @@ pub fn probe(address: SocketAddr, case: &Case) -> Result<Reply> {
     }
 }
 
-/// Runs one turn of `load`.
+/// Runs `load` for one round, after a warm-up of a fifth of its length.
 pub fn run(address: SocketAddr, load: &Load, turn: Duration) -> Result<Measured> {
     let mut poll = Poll::new()?;
     let mut connections = Vec::new();
@@ -230,7 +228,7 @@ impl Generator {
         }
     }
 
-    /// Does what a connection is ready for; returns how many requests were answered.
+    /// Performs the pending I/O of a connection and returns the number of completed requests.
     fn turn_of(&mut self, connection: &mut Connection) -> Result<u64> {
         flush(connection)?;
         let mut answered = 0;
@@ -262,7 +260,7 @@ impl Generator {
         connection.out.clear();
         connection.sent = 0;
         for _ in 0..self.load.pipeline {
-            // Marsaglia's xorshift64: all it has to do is spread.
+            // Marsaglia's xorshift64 is good enough to spread the keys.
             self.random ^= self.random << 13;
             self.random ^= self.random >> 7;
             self.random ^= self.random << 17;

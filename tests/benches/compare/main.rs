@@ -1,22 +1,31 @@
-//! Measures Quoris beside redis-server, the newest that is installed, in one run on one machine.
+//! Benchmarks Quoris against the newest installed redis-server on the same machine.
 //!
-//! Every figure is a ratio: the two servers take turns for a few seconds each, so that what else
-//! the machine does hits both. Throughput is the median of the turns. Server CPU per request comes
-//! from the kernel's accounting and is the steadier figure, because the load generator shares the
-//! machine and a closed loop flatters whoever wakes it least.
+//! Results are ratios: the two servers run in alternating rounds of a few seconds, so that
+//! background noise affects both. Throughput is the median over the rounds. Server CPU time per
+//! request comes from kernel accounting and is the more stable metric, because the load generator
+//! shares the machine and a closed loop favors the server that wakes it least often.
 //!
 //! ```text
-//! make bench                        everything
-//! make bench BENCH='single --quick' one part, with short turns
+//! make bench                        all suites
+//! make bench BENCH='single --quick' one suite, with short rounds
 //! ```
 //!
-//! Parts: `single` (one node, no fsync), `collections` (the same, commands on collections),
-//! `messages` (the same, scripts, transactions, publishing and waiting), `idle` (memory of 10,000
-//! connections), `replicated` (three nodes), `memory` (bytes per key and per element), `eviction`
-//! (at `maxmemory`), `snapshots` (what clients notice of one), `catch-up` (the same of a follower
-//! that returns), `moves` (slots that change their shard), `failover` (kill a leader twenty times),
-//! `features` (TLS, a user with limits, a Redis that follows), `sustained` (long values for a minute),
-//! `scale` (form 45 nodes, then restart all of them at once).
+//! Suites:
+//!
+//! - `single`: one node without fsync
+//! - `collections`: collection commands on one node
+//! - `messages`: scripts, transactions, pub/sub and blocking commands on one node
+//! - `idle`: memory used by 10,000 connections
+//! - `replicated`: a three-node shard
+//! - `memory`: bytes per key and per element
+//! - `eviction`: behavior at `maxmemory`
+//! - `snapshots`: client latency during a snapshot
+//! - `catch-up`: client latency while a follower catches up
+//! - `moves`: slot migration
+//! - `failover`: 20 leader kills
+//! - `features`: TLS, a restricted ACL user, a Redis replica
+//! - `sustained`: large values for one minute
+//! - `scale`: bootstrap 45 nodes, then restart them all at once
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 
 mod catch_up;
@@ -44,14 +53,14 @@ mod traces;
 
 use anyhow::{Result, bail};
 
-/// How much to measure.
+/// The duration and coverage of a benchmark run.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
-    /// Turns of each server in every case.
+    /// The number of rounds per server and case.
     pub rounds: usize,
-    /// Length of a turn in milliseconds.
+    /// The length of a round in milliseconds.
     pub turn_ms: u64,
-    /// Leave out the bigger half of the cases.
+    /// Skips the larger cases.
     pub quick: bool,
 }
 
@@ -61,7 +70,7 @@ fn main() -> Result<()> {
     for argument in std::env::args().skip(1) {
         match argument.as_str() {
             "--quick" => effort = Effort { rounds: 3, turn_ms: 700, quick: true },
-            // Cargo says so to every benchmark.
+            // Cargo passes this flag to every benchmark.
             "--bench" => {}
             part if !part.starts_with('-') => parts.push(part.to_owned()),
             other => bail!("unknown option {other}"),
@@ -72,7 +81,7 @@ fn main() -> Result<()> {
                    moves failover features sustained scale";
         parts = all.split_whitespace().map(str::to_owned).collect();
     }
-    println!("Machine: {}\nBeside: {}\n", servers::machine(), servers::peer()?);
+    println!("Machine: {}\nBaseline: {}\n", servers::machine(), servers::peer()?);
     for part in parts {
         match part.as_str() {
             "single" => single::run(effort)?,
@@ -89,7 +98,7 @@ fn main() -> Result<()> {
             "features" => features::run(effort)?,
             "scale" => scale::run()?,
             "sustained" => single::sustained(effort)?,
-            other => bail!("there is no part called {other}"),
+            other => bail!("unknown benchmark suite {other}"),
         }
     }
     Ok(())

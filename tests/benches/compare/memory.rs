@@ -1,9 +1,8 @@
-//! Bytes per key and per element: by how much the resident set grows from one level of filling to
-//! twice as much.
+//! Memory per key and per element, measured as growth of the resident set when the data set
+//! doubles.
 //!
-//! What a server takes whatever it holds (its code, buffers, what it keeps of its log) is there at
-//! both levels and drops out. The tables of both servers double once on the way, as they do between
-//! any two such levels.
+//! Taking the difference cancels fixed overhead such as code, buffers and the log cache. The hash
+//! tables of both servers double once in between, as they would for any doubling.
 
 use anyhow::Result;
 
@@ -13,12 +12,12 @@ use crate::servers::{self, Durability, Server};
 
 const KEYS: u64 = 1_000_000;
 
-/// A kind of value whose elements are counted.
+/// A data type whose memory per element is measured.
 struct Case {
     name: &'static str,
-    /// How many requests fill it to the first level, one for each that is counted.
+    /// The number of requests before the first measurement. Each adds one counted element.
     requests: u64,
-    /// The words of a request.
+    /// Returns the arguments of the request with the given number.
     words: fn(u64) -> Vec<String>,
 }
 
@@ -76,7 +75,7 @@ const CASES: &[Case] = &[
     },
 ];
 
-/// Prints the table.
+/// Runs the benchmark and prints its table.
 pub fn run(effort: Effort) -> Result<()> {
     println!("### Memory: growth of the resident set from 1 M to 2 M\n");
     println!("| bytes for | Quoris | Redis | ratio |\n|---|---|---|---|");
@@ -94,7 +93,7 @@ fn row(case: &Case) -> Result<()> {
     let theirs = bytes_for_one(&servers::redis(Durability::Memory)?, case)?;
     match ours {
         Ok(ours) => println!("| {name} | {ours:.1} | {theirs:.1} | **{:.2}×** |", ours / theirs),
-        // A release that does not have the command yet still measures the others.
+        // Skip commands that this build does not support.
         Err(error) => println!("| {name} | {error} | {theirs:.1} | |"),
     }
     Ok(())
@@ -108,7 +107,7 @@ fn bytes_for_one(server: &Server, case: &Case) -> Result<f64> {
     Ok(grown / case.requests as f64)
 }
 
-/// Sends the requests from number `first` on.
+/// Sends `case.requests` requests, numbered from `first`.
 fn fill(server: &Server, case: &Case, first: u64) -> Result<()> {
     load::fill(server.address, case.requests, |out, n| {
         let words = (case.words)(first + n);

@@ -1,5 +1,5 @@
-//! Scripts, transactions and messages: one node beside one redis-server, neither waiting for the
-//! disk.
+//! Scripts, transactions, pub/sub and blocking pops: one node against one redis-server, both
+//! without fsync.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::load::{self, Case, Kind, Load};
 use crate::servers::{self, Durability, Server};
 use crate::{Effort, fan_out, hand_over, table};
 
-/// How many keys the scripts and transactions use.
+/// The number of keys that the scripts and transactions use.
 const KEYS: u64 = 100_000;
 
 /// Releases a lock if it still holds the token.
@@ -17,7 +17,7 @@ const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
     return redis.call('del', KEYS[1]) else return 0 end";
 const RELEASE_DIGEST: &str = "e9f69f2beb755be68b5e456ee2ce9aadfbc4ebf4";
 
-/// What a session store does in one go: ten commands on six keys.
+/// A typical session store update: ten commands on six keys.
 const SESSION: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
     redis.call('EXPIRE', KEYS[1], 100) \
     redis.call('HSET', KEYS[2], 'seen', ARGV[1]) \
@@ -30,7 +30,6 @@ const SESSION: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
     return redis.call('INCR', KEYS[6])";
 const SESSION_DIGEST: &str = "bd057cc542adb4bb496c804318f98e12eec53647";
 
-/// Appends a request of words.
 fn request(out: &mut Vec<u8>, words: &[&str]) {
     quoris_resp::encode_command(out, words.iter().map(|word| word.as_bytes()));
 }
@@ -51,7 +50,7 @@ const CASES: &[Case] = &[
         name: "SET and EVALSHA, check and delete",
         reply_lines: 2,
         encode: |out, random| {
-            // Each pipeline has keys of its own, by chance.
+            // A random 64-bit suffix makes key collisions between pipelines unlikely.
             let key = format!("lock:{random:020}");
             request(out, &["SET", &key, "token"]);
             request(out, &["EVALSHA", RELEASE_DIGEST, "1", &key, "token"]);
@@ -85,7 +84,7 @@ const CASES: &[Case] = &[
     },
 ];
 
-/// Prints the tables.
+/// Runs the benchmarks and prints their table.
 pub fn run(effort: Effort) -> Result<()> {
     table::head("Scripts, transactions and messages, `appendfsync no`");
     servers::pin_load();
@@ -109,13 +108,13 @@ pub fn run(effort: Effort) -> Result<()> {
     let figures = table::duel_of(&ours, &theirs, effort, |at| fan_out::run(at, turn))?;
     table::row(&name, &figures);
     let figures = table::duel_of(&ours, &theirs, effort, |at| hand_over::run(at, turn))?;
-    table::row("LPUSH to a BLPOP that waits", &figures);
+    table::row("LPUSH to a blocked BLPOP", &figures);
     servers::unpin_load();
     println!();
     Ok(())
 }
 
-/// Loads the scripts, and takes the locks that are not to be released.
+/// Loads the scripts and creates the locks for the failing-check case.
 fn prepare(server: &Server) -> Result<()> {
     for (script, digest) in [(RELEASE, RELEASE_DIGEST), (SESSION, SESSION_DIGEST)] {
         let told =

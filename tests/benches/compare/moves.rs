@@ -1,5 +1,6 @@
-//! A quarter of all slots moves from one shard to another while clients write into it: the tools of
-//! both clusters do the work, and clients that follow redirects feel it.
+//! Slot migration: moves a quarter of the slots between two shards under write load, using
+//! `cluster-cli` for Quoris and `redis-cli` for Redis Cluster. Measures throughput and client
+//! latency.
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -22,18 +23,18 @@ use crate::servers::{self, Durability, quoris_arguments};
 use crate::steady::{Sample, percentile};
 
 const VALUE_BYTES: usize = 16 * 1024;
-/// A quarter of them; the first shard has more than that.
+/// The number of migrated slots. The first of three shards owns all of them.
 const SLOTS: u16 = 4096;
 const CLIENTS: usize = 4;
-/// Between two writes of a client.
+/// The interval between two writes of a client.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Prints the table.
+/// Runs the benchmark and prints its table.
 pub fn run(effort: Effort) -> Result<()> {
     let keys = if effort.quick { 1 << 14 } else { 1 << 16 };
     let megabytes = (keys as usize * VALUE_BYTES) >> 20;
     println!(
-        "### A quarter of {megabytes} MB moves between two shards while clients write there\n"
+        "### Migrating a quarter of {megabytes} MB between two shards under write load\n"
     );
     println!("| cluster | MB/s | p50 | p99 | slowest write | errors |\n|---|---|---|---|---|---|");
     let ours = Cluster::start(3, 1, &quoris_arguments(Durability::Memory));
@@ -91,7 +92,7 @@ fn row(name: &str, nodes: &[SocketAddr], keys: u64, tool: &dyn Fn() -> Command) 
         errors += refused;
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "the tool says: {said}");
+    ensure!(output.status.success(), "resharding failed: {said}");
     let cell = |share| {
         let of = |range| percentile(&samples, range, share).as_secs_f64() * 1000.0;
         format!("{:.2} → {:.2} ms", of([quiet, begun]), of([begun, ended]))
@@ -111,7 +112,7 @@ fn key_of(number: u64) -> String {
     format!("key:{number:012}")
 }
 
-/// Writes until it is told to stop; returns how long that took, and how often there was an error.
+/// Writes until `stop` is set. Returns the latency samples and the number of errors.
 fn write(
     node: SocketAddr,
     keys: &[String],
@@ -132,10 +133,10 @@ fn write(
     Ok((samples, errors))
 }
 
-/// A client that goes where it is sent.
+/// A client that follows `MOVED` and `ASK` redirects.
 struct Client {
     connections: Vec<(SocketAddr, Wire)>,
-    /// The node that was last said to own the slots that move.
+    /// The target of the last `MOVED` redirect.
     owner: SocketAddr,
     value: String,
 }
@@ -145,7 +146,7 @@ impl Client {
         Client { connections: Vec::new(), owner, value: "x".repeat(VALUE_BYTES) }
     }
 
-    /// Stores a value; returns the last answer.
+    /// Sets a key, following redirects, and returns the final reply.
     fn set(&mut self, key: &str) -> Result<String> {
         let (mut node, mut asking) = (self.owner, false);
         for _ in 0..16 {
@@ -170,7 +171,7 @@ impl Client {
                 _ => return Ok(answer),
             }
         }
-        Ok("sent from node to node".to_owned())
+        Ok("too many redirects".to_owned())
     }
 
     fn connection(&mut self, node: SocketAddr) -> Result<&mut Wire> {

@@ -1,6 +1,7 @@
-//! Three nodes with a quorum beside one redis-server with two asynchronous replicas.
+//! A three-node shard with quorum commit against a redis-server with two asynchronous replicas.
 //!
-//! Redis promises less here: it answers before a replica has the write, and a failover may lose it.
+//! Redis guarantees less here: it replies before a replica has the write, so a failover can lose
+//! it.
 
 use anyhow::Result;
 
@@ -8,7 +9,7 @@ use crate::load::{Kind, Load, populate};
 use crate::servers::{self, Durability};
 use crate::{Effort, table};
 
-/// Prints the tables.
+/// Runs the benchmarks and prints their tables.
 pub fn run(effort: Effort) -> Result<()> {
     for (durability, title) in [
         (

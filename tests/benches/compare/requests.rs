@@ -1,9 +1,9 @@
-//! Writes requests without an allocation and without the formatting machinery.
+//! Request encoding without allocation or `std::fmt`.
 //!
-//! The load generator shares the machine with what it measures, and is one thread: if making a
-//! request takes it as long as a server takes to answer one, it is the generator that is measured.
+//! The load generator is a single thread on the same machine as the server. If encoding a request
+//! cost as much as serving it, the benchmark would measure the generator.
 
-/// Appends a request of words.
+/// Appends a RESP request with the given arguments.
 macro_rules! request {
     ($out:expr, $($word:expr),+ $(,)?) => {{
         let out: &mut Vec<u8> = $out;
@@ -13,12 +13,12 @@ macro_rules! request {
 }
 pub(crate) use request;
 
-/// The longest word that is put together here.
+/// The maximum length of a [`Numbered`] argument.
 const SHORT_MAX: usize = 40;
 
-/// Something that can be a word of a request.
+/// A value that can be encoded as a request argument.
 pub trait Word {
-    /// Appends it as a bulk string.
+    /// Appends the value as a bulk string.
     fn append_to(&self, out: &mut Vec<u8>);
 }
 
@@ -41,16 +41,13 @@ impl Word for f64 {
     }
 }
 
-/// A number between two texts, with zeros in front if it has fewer digits.
+/// A zero-padded number with a prefix and a suffix.
 #[derive(Clone, Copy, Debug)]
 pub struct Numbered {
-    /// What stands before the number.
     pub before: &'static str,
-    /// The number.
     pub number: u64,
-    /// The least digits.
+    /// The minimum number of digits.
     pub digits: usize,
-    /// What stands behind it.
     pub behind: &'static str,
 }
 
@@ -66,7 +63,7 @@ impl Word for Numbered {
     }
 }
 
-/// Begins a request of so many words.
+/// Appends the array header of a request.
 pub fn begin(out: &mut Vec<u8>, words: usize) {
     header(out, b'*', words);
 }
@@ -84,7 +81,7 @@ fn header(out: &mut Vec<u8>, kind: u8, len: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// A number in at least so many decimal digits, up to twenty.
+/// Formats `number`, zero-padded to at least `least` digits (at most 20).
 fn decimal(digits: &mut [u8; 20], mut number: u64, least: usize) -> &[u8] {
     let mut first = digits.len();
     while number > 0 || digits.len() - first < least {

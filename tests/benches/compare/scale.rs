@@ -1,4 +1,4 @@
-//! Forms a large cluster with default settings, then kills and restarts all its nodes at once.
+//! Bootstraps a large cluster with default settings, then kills and restarts all its nodes at once.
 //!
 //! `NODES` sets the size (default 45, a multiple of three). `TLS_CLUSTER=no` runs without bus TLS.
 

@@ -1,4 +1,4 @@
-//! Starts the servers that are measured, and reads what they cost.
+//! Starts the servers under test and reads their CPU and memory usage.
 
 use std::ffi::OsString;
 use std::fs;
@@ -15,7 +15,7 @@ use quoris_tests::wait;
 use quoris_tests::wire::{ask, text};
 use tempfile::TempDir;
 
-/// What kind of persistence a case asks for.
+/// The persistence mode of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// No persistence in Redis; the log without `fdatasync` in Quoris.
@@ -24,11 +24,11 @@ pub enum Durability {
     Always,
 }
 
-/// One or more processes that answer at one address.
+/// A server under test, with its replicas if any.
 pub struct Server {
     /// Where to send requests.
     pub address: SocketAddr,
-    /// The process behind that address.
+    /// The process that listens on `address`.
     pid: u32,
     _nodes: Vec<Node>,
     processes: Vec<Child>,
@@ -90,7 +90,7 @@ fn redis_alone(durability: Durability, pinned: bool) -> Result<Server> {
     Ok(server)
 }
 
-/// A redis-server with two replicas that follow it asynchronously.
+/// A redis-server with two asynchronous replicas.
 pub fn redis_replicated(durability: Durability) -> Result<Server> {
     let (mut processes, mut dirs, mut ports) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..3 {
@@ -142,7 +142,7 @@ pub fn quoris(durability: Durability) -> Server {
     Server::of_nodes(vec![Node::start_by(PINNED, &quoris_arguments(durability))])
 }
 
-/// One Quoris node that does not wait for the disk, and runs on any core.
+/// One Quoris node without fsync that runs on any core.
 pub fn quoris_anywhere() -> Server {
     Server::of_nodes(vec![Node::start(&quoris_arguments(Durability::Memory))])
 }
@@ -157,7 +157,7 @@ pub fn quoris_replicated(durability: Durability) -> Server {
     Server::of_nodes(nodes)
 }
 
-/// What to start a node with.
+/// Returns the node flags for a persistence mode.
 pub fn quoris_arguments(durability: Durability) -> [&'static str; 2] {
     ["--appendfsync", if durability == Durability::Memory { "no" } else { "always" }]
 }
@@ -170,7 +170,7 @@ pub fn pin_load() {
     let _ = Command::new("taskset").args(["-p", "-c", "1", &pid]).stdout(Stdio::null()).status();
 }
 
-/// Lets this process run anywhere again.
+/// Allows this process to run on both cores again.
 pub fn unpin_load() {
     let pid = std::process::id().to_string();
     let _ = Command::new("taskset").args(["-p", "-c", "0,1", &pid]).stdout(Stdio::null()).status();
@@ -185,7 +185,7 @@ pub fn cpu_of(pid: u32) -> Duration {
     Duration::from_nanos(nanos.sum())
 }
 
-/// The machine, for the head of the report.
+/// Describes the CPU and kernel for the report header.
 pub fn machine() -> String {
     let cpus = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("\t: ?");
@@ -194,7 +194,7 @@ pub fn machine() -> String {
     format!("{} cores,{}, Linux {}", cores, model.trim_start_matches(['\t', ':']), kernel.trim())
 }
 
-/// What Quoris is measured beside.
+/// Returns the version string of the redis-server baseline.
 pub fn peer() -> Result<String> {
     let told =
         Command::new(redis_program()).arg("--version").output().context("ask redis-server")?;

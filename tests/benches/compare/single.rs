@@ -1,4 +1,4 @@
-//! One node beside one redis-server, neither waiting for the disk.
+//! `GET` and `SET` on one node against one redis-server, both without fsync.
 
 use anyhow::Result;
 
@@ -6,7 +6,7 @@ use crate::load::{Kind, Load, populate};
 use crate::servers::{self, Durability};
 use crate::{Effort, table};
 
-/// Prints the table.
+/// Runs the benchmark and prints its table.
 pub fn run(effort: Effort) -> Result<()> {
     table::head("One node, `appendfsync no`, beside redis-server without persistence");
     servers::pin_load();
@@ -36,7 +36,7 @@ pub fn run(effort: Effort) -> Result<()> {
     Ok(())
 }
 
-/// Values of 1 KiB, for so long that snapshots are part of it.
+/// Writes 1 KiB values for long enough to include snapshots in the measurement.
 pub fn sustained(effort: Effort) -> Result<()> {
     table::head("SET of 1 KiB for a minute in all, beside redis-server without persistence");
     servers::pin_load();

@@ -1,5 +1,4 @@
-//! What clients notice of a snapshot: latency at a steady rate of writes before it and meanwhile,
-//! how long it takes, and how much memory.
+//! The cost of a snapshot: its duration, its extra memory, and write latency before and during it.
 
 use std::fs;
 use std::thread;
@@ -14,10 +13,10 @@ use crate::load;
 use crate::servers::{self, Server};
 use crate::steady::{Steady, percentile};
 
-/// Each writes a thousand times a second.
+/// Each connection writes 1,000 times per second.
 const CONNECTIONS: usize = 20;
 
-/// Prints the table.
+/// Runs the benchmark and prints its table.
 pub fn run(effort: Effort) -> Result<()> {
     let keys = if effort.quick { 1_000_000 } else { 5_000_000 };
     println!("### A snapshot of {keys} keys under {CONNECTIONS},000 writes a second\n");
@@ -70,8 +69,8 @@ fn is_saving(server: &Server) -> bool {
         .is_ok_and(|info| text(&info).contains("rdb_bgsave_in_progress:1"))
 }
 
-/// Memory of all processes that is no file's. What two of them share counts once, which their
-/// resident sets would count twice.
+/// Returns the machine's total anonymous memory. Unlike a sum of resident sets, this counts pages
+/// shared with a forked child only once.
 fn anonymous_bytes() -> Result<f64> {
     let told = fs::read_to_string("/proc/meminfo")?;
     let line = told.lines().find_map(|line| line.strip_prefix("AnonPages:"));

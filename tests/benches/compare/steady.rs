@@ -1,8 +1,8 @@
-//! Writes at a steady rate, and how long each of them took.
+//! An open-loop write load at a fixed rate, with per-request latencies.
 //!
-//! Requests are sent when their time has come and not when the last ones were answered. What waits
-//! behind a slow answer counts from when it should have been sent, as it would for a user: a server
-//! that stands still for a second has a thousand slow answers and not one.
+//! Requests are sent on schedule regardless of outstanding replies, and latency is measured from
+//! the scheduled time. This avoids coordinated omission: a one-second stall yields a thousand slow
+//! samples instead of one.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -16,21 +16,21 @@ use anyhow::{Context, Result, bail};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
-/// All connections send a request in every one of these.
+/// Each connection sends one request per tick.
 const TICK: Duration = Duration::from_millis(1);
 
-/// When a write should have been sent, and how long after that it was answered.
+/// The scheduled time of a write, and its latency measured from that time.
 pub type Sample = (Instant, Duration);
 
-/// A load that goes on until it is ended.
+/// A write load that runs in the background until it is stopped.
 pub struct Steady {
     stop: Arc<AtomicBool>,
     writer: JoinHandle<Result<Vec<Sample>>>,
 }
 
 impl Steady {
-    /// Begins to write values of 32 bytes to random ones of `keys` keys, a thousand a second through
-    /// each connection.
+    /// Starts writing 32-byte values to random keys out of `keys`, at 1,000 writes per second per
+    /// connection.
     pub fn begin(address: SocketAddr, connections: usize, keys: u64) -> Steady {
         let stop = Arc::new(AtomicBool::new(false));
         let told = stop.clone();
@@ -38,7 +38,7 @@ impl Steady {
         Steady { stop, writer }
     }
 
-    /// Ends the load; returns what it saw, in the order of the answers.
+    /// Stops the load and returns the samples in reply order.
     pub fn end(self) -> Result<Vec<Sample>> {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.join().expect("the writer does not panic")
@@ -47,9 +47,9 @@ impl Steady {
 
 struct Connection {
     stream: TcpStream,
-    /// When the requests that are not answered yet should have been sent.
+    /// The scheduled times of the outstanding requests.
     waiting: VecDeque<Instant>,
-    /// Bytes of the next answer that are there.
+    /// The number of bytes received of the next reply.
     partial: usize,
 }
 
@@ -81,7 +81,7 @@ fn write(
                 let key = format!("key:{:012}", (random >> 20) % keys);
                 let words = [b"SET", key.as_bytes(), &[b'x'; 32]];
                 quoris_resp::encode_command(&mut out, words.into_iter());
-                // Thousands of them fit into the socket's buffer.
+                // The socket buffer holds thousands of requests, so this does not block.
                 connection.stream.write_all(&out).context("send")?;
                 connection.waiting.push_back(due);
             }
@@ -115,7 +115,7 @@ impl Connection {
                 }
                 self.partial = (self.partial + 1) % ANSWER.len();
                 if self.partial == 0 {
-                    let due = self.waiting.pop_front().context("nothing was asked")?;
+                    let due = self.waiting.pop_front().context("received a reply without a request")?;
                     samples.push((due, due.elapsed()));
                 }
             }
@@ -123,7 +123,7 @@ impl Connection {
     }
 }
 
-/// What share `share` of the samples between two moments stayed under.
+/// Returns the latency at quantile `share` (0 to 1) of the samples scheduled in `from..to`.
 pub fn percentile(samples: &[Sample], [from, to]: [Instant; 2], share: f64) -> Duration {
     let within = samples.iter().filter(|(due, _)| (from..to).contains(due));
     let mut took: Vec<Duration> = within.map(|(_, took)| *took).collect();

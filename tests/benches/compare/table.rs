@@ -1,4 +1,4 @@
-//! Takes turns between two servers, and prints what came out as a table.
+//! Runs two servers in alternating rounds and prints the comparison as a Markdown table.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,26 +9,26 @@ use crate::Effort;
 use crate::load::{self, Load, Measured};
 use crate::servers::Server;
 
-/// One server in one case.
+/// The results of one server in one case.
 #[derive(Clone, Copy, Debug)]
 pub struct Figures {
-    /// Requests per second, median of the turns.
+    /// Requests per second; the median over the rounds.
     pub rate: f64,
-    /// Server CPU per request, least of the turns.
+    /// Server CPU time per request; the minimum over the rounds.
     pub cpu: Duration,
-    /// Median latency, median of the turns.
+    /// Median latency; the median over the rounds.
     pub p50: Duration,
-    /// 99th percentile, median of the turns.
+    /// 99th percentile latency; the median over the rounds.
     pub p99: Duration,
 }
 
-/// Lets both servers take turns at one case.
+/// Runs `load` against both servers in alternating rounds.
 pub fn duel(ours: &Server, theirs: &Server, load: &Load, effort: Effort) -> Result<[Figures; 2]> {
     let turn = Duration::from_millis(effort.turn_ms);
     duel_of(ours, theirs, effort, |address| load::run(address, load, turn))
 }
 
-/// Lets both servers take turns at whatever `turn` does with the one at an address.
+/// Like [`compare`], with a custom function that runs one round against an address.
 pub fn duel_of(
     ours: &Server,
     theirs: &Server,
@@ -40,7 +40,7 @@ pub fn duel_of(
         for (server, turns) in [ours, theirs].into_iter().zip(&mut turns) {
             let before = server.cpu();
             let measured = turn(server.address)?;
-            // The warm-up is a fifth of the turn on top, and costs the same per request.
+            // The CPU time includes the warm-up, which adds a fifth to the round.
             let used = server.cpu().saturating_sub(before).mul_f64(1.0 / 1.2);
             turns.push((measured, used.div_f64(measured.requests.max(1) as f64)));
         }
@@ -53,7 +53,7 @@ pub fn duel_of(
     }))
 }
 
-/// Says that a case could not be measured.
+/// Prints a row for a case that could not be measured.
 pub fn gap(case: &str, why: &str) {
     println!("| {case} | {why} | | | | | | | |");
 }
@@ -63,12 +63,12 @@ fn median<T: PartialOrd + Copy>(mut values: Vec<T>) -> T {
     values[values.len() / 2]
 }
 
-/// The head of a table of duels.
+/// Prints the table header for a comparison with Redis.
 pub fn head(title: &str) {
     head_beside(title, "Redis");
 }
 
-/// The same where the other one is not Redis.
+/// Prints the table header for a comparison with `other`.
 pub fn head_beside(title: &str, other: &str) {
     println!("### {title}\n");
     println!(
@@ -78,7 +78,7 @@ pub fn head_beside(title: &str, other: &str) {
     println!("|---|---|---|---|---|---|---|---|---|");
 }
 
-/// A row of a table of duels.
+/// Prints one row of a comparison table.
 pub fn row(case: &str, [ours, theirs]: &[Figures; 2]) {
     println!(
         "| {case} | {:.0} | {:.0} | **{:.2}×** | {:.2} µs | {:.2} µs | {:.2}× | {} / {} µs | {} / {} µs |",

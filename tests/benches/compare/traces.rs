@@ -1,37 +1,35 @@
-//! What clients of a cache ask for: made up, and the same in every run.
+//! Deterministic synthetic cache workloads with Zipf-distributed key popularity.
 
-/// How many keys are popular to some degree.
+/// The number of keys in the Zipf distribution.
 const KEYS: usize = 200_000;
-/// One request in so many writes, whether the key is there or not.
+/// One in this many requests is an unconditional write.
 const WRITES: u64 = 10;
-/// A scan begins after so many requests …
+/// The period of scans, in requests.
 const SCAN_EVERY: u64 = 50_000;
-/// … and asks for so many keys that nobody asks for again.
+/// The number of keys per scan. They are never requested again.
 const SCAN_LEN: u64 = 10_000;
-/// After so many requests a new key is the most popular one.
+/// The number of requests after which a new key becomes the most popular.
 const SHIFT_EVERY: u64 = 20;
 
-/// One request.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked {
-    /// Which key.
     pub key: u64,
-    /// Whether it sets the key, instead of asking for it.
+    /// Whether the request is a `SET` instead of a `GET`.
     pub writes: bool,
-    /// Whether anybody could expect the key to be there.
+    /// Whether the request counts toward the hit ratio. Scan requests do not.
     pub counts: bool,
 }
 
-/// How popular keys are: the second half as much as the first, the third a third.
+/// A Zipf distribution with exponent 1, from which traces are generated.
 pub struct Traces {
-    /// The chance of a key and all before it.
+    /// The cumulative weights by rank.
     sums: Vec<f64>,
 }
 
-/// Requests, one after the other.
+/// An endless sequence of requests.
 #[derive(Clone, Copy)]
 pub struct Trace<'a> {
-    /// What it is called in the report.
+    /// The label in the report.
     pub name: &'static str,
     sums: &'a [f64],
     scans: bool,
@@ -41,7 +39,6 @@ pub struct Trace<'a> {
 }
 
 impl Traces {
-    /// Adds the chances up.
     pub fn new() -> Traces {
         let sums = (1..=KEYS).scan(0.0, |sum, rank| {
             *sum += 1.0 / rank as f64;
@@ -50,13 +47,13 @@ impl Traces {
         Traces { sums: sums.collect() }
     }
 
-    /// Keys of which some are more popular than others, always the same.
+    /// Returns the plain Zipf trace.
     pub fn popular(&self) -> Trace<'_> {
         let random = 88_172_645_463_325_252;
         Trace { name: "zipf", sums: &self.sums, scans: false, shifts: false, random, sent: 0 }
     }
 
-    /// All of them.
+    /// Returns the plain trace and its variants with scans and with shifting popularity.
     pub fn all(&self) -> [Trace<'_>; 3] {
         let popular = self.popular();
         [
@@ -68,7 +65,6 @@ impl Traces {
 }
 
 impl Trace<'_> {
-    /// The next request.
     pub fn next(&mut self) -> Asked {
         let number = self.sent;
         self.sent += 1;
@@ -77,7 +73,7 @@ impl Trace<'_> {
         }
         let chance = (self.draw() >> 11) as f64 / (1_u64 << 53) as f64 * self.sums[KEYS - 1];
         let rank = self.sums.partition_point(|&sum| sum < chance) as u64;
-        // Those that were the most popular fall behind one by one.
+        // Each new key takes rank 0 and pushes the older ones down.
         let key = if self.shifts { KEYS as u64 + number / SHIFT_EVERY - rank } else { rank };
         Asked { key, writes: self.draw().is_multiple_of(WRITES), counts: true }
     }

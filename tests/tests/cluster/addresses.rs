@@ -170,7 +170,7 @@ fn a_removed_node_is_reached_until_its_shard_has_dropped_it() {
     wait::until("the successor knows", || {
         (!say(successor, "CLUSTER NODES").contains(&id)).then_some(())
     });
-    cluster.nodes[4].terminate().expect("it is our child");
+    cluster.nodes[4].terminate().expect("a child process");
     cluster.nodes[3..].iter_mut().for_each(Node::restart);
     wait::until("the successor leads alone", || {
         let leads = info(successor, "role") == Some("master".to_owned());

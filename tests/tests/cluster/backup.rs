@@ -1,4 +1,4 @@
-//! A backup of one cluster comes back in another, whatever its shards are.
+//! Backup, restore into a different shard layout, and point-in-time recovery.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,24 +13,24 @@ use tempfile::TempDir;
 
 const KEYS: usize = 300;
 
-/// Connections to those who lead, each made once.
+/// Cached connections to the shard leaders.
 #[derive(Default)]
 struct Leaders(BTreeMap<usize, Wire>);
 
 impl Leaders {
     fn call(&mut self, cluster: &Cluster, words: &[&str]) -> Reply {
         let leader = cluster.leader_of(words[1]);
-        let connect = || Wire::connect(cluster.nodes[leader].address()).expect("it listens");
+        let connect = || Wire::connect(cluster.nodes[leader].address()).expect("connect");
         let reply = self.0.entry(leader).or_insert_with(connect).call(words);
-        reply.expect("it answers")
+        reply.expect("a reply")
     }
 }
 
 #[test]
 fn a_backup_comes_back_in_a_cluster_of_other_shards() {
-    let dir = TempDir::new().expect("a temporary directory can be made");
+    let dir = TempDir::new().expect("a temp directory");
     let path = dir.path().join("backup");
-    let path = path.to_str().expect("its path is text");
+    let path = path.to_str().expect("a UTF-8 path");
     let big = "v".repeat(3 << 20);
     let source = Cluster::start(2, 1, &[]);
     let mut leaders = Leaders::default();
@@ -42,7 +42,7 @@ fn a_backup_comes_back_in_a_cluster_of_other_shards() {
     leaders.call(&source, &["SET", "brief", "1", "EX", "100000"]);
     let address = source.nodes[0].address().to_string();
     cli(&["backup", path, &address]).success();
-    // Nothing is overwritten.
+    // An existing backup is not overwritten.
     assert_eq!(cli(&["backup", path, &address]).code, Some(4));
     drop(source);
 
@@ -61,27 +61,27 @@ fn a_backup_comes_back_in_a_cluster_of_other_shards() {
 
     let refused = cli(&["restore", path, &address]);
     assert_eq!(refused.code, Some(4), "it is not empty any more: {refused:?}");
-    let file = fs::read_dir(path).expect("it is there").find_map(|entry| {
-        let path = entry.expect("it can be read").path();
+    let file = fs::read_dir(path).expect("it exists").find_map(|entry| {
+        let path = entry.expect("read file").path();
         path.extension().is_some_and(|it| it == "rdb").then_some(path)
     });
     let file = file.expect("it has a file");
-    let mut bytes = fs::read(&file).expect("it can be read");
+    let mut bytes = fs::read(&file).expect("read file");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    fs::write(&file, bytes).expect("it can be written");
+    fs::write(&file, bytes).expect("write file");
     let refused = cli(&["restore", path, &address, "--replace", "--yes"]);
     assert!(refused.stderr.contains("damaged"), "{refused:?}");
 }
 
-/// The clock of a cluster, in milliseconds.
+/// Returns the cluster's `TIME` in milliseconds since the Unix epoch.
 pub fn now_ms(cluster: &Cluster) -> i64 {
-    let reply = ask(cluster.nodes[0].address(), "TIME").expect("it answers");
+    let reply = ask(cluster.nodes[0].address(), "TIME").expect("a reply");
     let part = |at: usize| text(&reply.as_slice().expect("two numbers")[at]).parse::<i64>();
     part(0).expect("seconds") * 1000 + part(1).expect("microseconds") / 1000
 }
 
-/// As `cluster-cli` wants it.
+/// Formats a time for `cluster-cli restore --until`.
 pub fn written(unix_ms: i64) -> String {
     let mut date = Command::new("date");
     let time = format!("@{}.{:03}", unix_ms / 1000, unix_ms % 1000);
@@ -101,13 +101,13 @@ fn is_archived(cluster: &Cluster) {
 
 #[test]
 fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
-    let dir = TempDir::new().expect("a temporary directory can be made");
-    let path = |name: &str| dir.path().join(name).to_str().expect("its path is text").to_owned();
+    let dir = TempDir::new().expect("a temp directory");
+    let path = |name: &str| dir.path().join(name).to_str().expect("a UTF-8 path").to_owned();
     let (backup, archive) = (path("backup"), path("archive"));
     fs::create_dir(&archive).expect("it is new");
     let source = Cluster::start(2, 1, &["--archive-dir", &archive, "--archive-timeout", "1"]);
     let mut leaders = Leaders::default();
-    // What chance decides has to come out the same again, and so has what a script does.
+    // The replay must reproduce random choices and script effects exactly.
     let script = "redis.call('SADD', KEYS[1], math.random(1, 1000000), redis.call('TIME')[2])
                   return redis.call('SPOP', KEYS[1])";
     let mut write = |round: &str| {
@@ -115,9 +115,9 @@ fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
             let key = &format!("key:{number}");
             leaders.call(&source, &["APPEND", key, round]);
             let leader = source.nodes[source.leader_of(key)].address();
-            let mut wire = Wire::connect(leader).expect("it listens");
+            let mut wire = Wire::connect(leader).expect("connect");
             let set = format!("{{{key}}}:set");
-            let reply = wire.call(&["EVAL", script, "1", &set]).expect("it answers");
+            let reply = wire.call(&["EVAL", script, "1", &set]).expect("a reply");
             assert!(reply.as_error().is_none(), "{reply:?}");
         }
     };
@@ -127,7 +127,7 @@ fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
             let key = format!("key:{number}");
             let leader = cluster.nodes[cluster.leader_of(&key)].address();
             for command in [format!("GET {key}"), format!("SMEMBERS {{{key}}}:set")] {
-                state.push(ask(leader, &command).expect("it answers"));
+                state.push(ask(leader, &command).expect("a reply"));
             }
         }
         state
@@ -140,12 +140,12 @@ fn a_cluster_comes_back_as_it_was_at_a_moment_between_two_backups() {
     wait::until("it is later", || (now_ms(&source) > moment + 10).then_some(()));
     write("mistake ");
     for node in &source.nodes {
-        assert_eq!(text(&ask(node.address(), "FLUSHALL").expect("it answers")), "OK");
+        assert_eq!(text(&ask(node.address(), "FLUSHALL").expect("a reply")), "OK");
     }
     is_archived(&source);
     // A node that was slow to join may also have archived the log it had on its own.
     for node in &source.nodes {
-        let shard = text(&ask(node.address(), "CLUSTER MYSHARDID").expect("it answers"));
+        let shard = text(&ask(node.address(), "CLUSTER MYSHARDID").expect("a reply"));
         assert!(dir.path().join("archive").join(shard).is_dir());
     }
     drop(source);

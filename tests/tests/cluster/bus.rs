@@ -30,7 +30,7 @@ const STALLED_OPENINGS: [&[u8]; 5] = [b"", b"\x16", b"x", b"PRI * HTTP", PREFACE
 fn invite(inviter: &Node, id: &str, port: u16, place: &str) -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.set_nonblocking(true).expect("a socket");
-    let bus_port = listener.local_addr().expect("it is bound").port();
+    let bus_port = listener.local_addr().expect("a bound socket").port();
     let command = format!("CLUSTER INVITE {id} 127.0.0.1 {port} {bus_port} {place}");
     let reply = wait::until("the invitation is recorded", || {
         ask(inviter.address(), command.trim_end()).ok().filter(|reply| reply.as_error().is_none())
@@ -127,7 +127,7 @@ fn a_handshake_may_outlast_the_rpc_that_started_it() {
             thread::spawn(move || forward_late(client, target));
         }
     });
-    let mut wire = Wire::connect(guest.address()).expect("it listens");
+    let mut wire = Wire::connect(guest.address()).expect("connect");
     assert_eq!(text(&wire.call(&["CLUSTER", "FORM", &invitation]).expect("a reply")), "OK");
     wait::until("the guest is a voter", || {
         (info(leader.address(), "quoris_voters") == Some(2)).then_some(())
@@ -149,7 +149,7 @@ fn is_open(mut stream: &TcpStream) -> bool {
 }
 
 fn descriptors(node: &Node) -> usize {
-    let directory = format!("/proc/{}/fd", node.pid().expect("it runs"));
+    let directory = format!("/proc/{}/fd", node.pid().expect("a running process"));
     std::fs::read_dir(directory).expect("the node is our child").count()
 }
 
@@ -171,7 +171,7 @@ fn unauthenticated_connections_are_limited_and_time_out() {
 fn an_unauthenticated_connection_cannot_make_the_node_read_without_bound() {
     let node = Node::start(&[]);
     let mut stream = TcpStream::connect(bus_address(&node)).expect("a connection");
-    stream.write_all(PREFACE).expect("it is open");
+    stream.write_all(PREFACE).expect("an open connection");
     // A frame of an unknown type, which HTTP/2 tells the receiver to skip.
     let frame = [&[0, 0x40, 0, 0xf0, 0, 0, 0, 0, 0][..], &[0; 0x4000]].concat();
     // 64 MiB is more than the kernel's socket buffers hold.

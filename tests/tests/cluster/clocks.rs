@@ -18,7 +18,7 @@ const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
 fn signal(node: &Node, signal: &str) {
-    let pid = node.pid().expect("it runs").to_string();
+    let pid = node.pid().expect("a running process").to_string();
     assert!(Command::new("kill").args([signal, &pid]).status().expect("kill runs").success());
 }
 
@@ -76,7 +76,7 @@ fn a_leader_with_a_longer_timeout_than_its_followers_serves_no_stale_read() {
     let old = promote(&cluster, 0);
     write_to_any(&cluster.nodes, "SET k old");
     let mut reader = Wire::connect(old).expect("the node listens");
-    reader.call(&["GET", "k"]).expect("it answers");
+    reader.call(&["GET", "k"]).expect("a reply");
     signal(&cluster.nodes[0], "-STOP");
     // Sent now, so that it is ready before the messages of the next leader are.
     reader.send(b"GET ").expect("the kernel buffers it");
@@ -150,7 +150,7 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
         "MULTI\r\nEXEC XX k",
     ];
     let last_reply = |wire: &mut Wire, lines: &str| {
-        lines.lines().map(|_| wire.reply().expect("it answers")).last().expect("a command")
+        lines.lines().map(|_| wire.reply().expect("a reply")).last().expect("a command")
     };
     let cluster = Cluster::start(1, 3, &[TIMEOUT, "10000"]);
     let leader = promote(&cluster, 0);
@@ -172,7 +172,7 @@ fn reads_do_not_see_an_expiry_that_a_replicating_write_prevents() {
         let readers = READS.map(|lines| send(leader, lines));
         assert_eq!(say(leader, "PING"), "PONG");
         cluster.nodes[1..].iter().for_each(|node| signal(node, "-CONT"));
-        (writer.reply().expect("it answers") == Reply::Integer(1)).then_some(readers)
+        (writer.reply().expect("a reply") == Reply::Integer(1)).then_some(readers)
     });
     for ((reader, lines), expected) in readers.iter_mut().zip(READS).zip(expected) {
         assert_eq!(last_reply(reader, lines), expected, "{lines}");
@@ -206,7 +206,7 @@ fn a_follower_does_not_expire_keys_by_its_own_clock() {
     let (cluster, clocks) = with_fake_clocks(1, 3, "2000");
     assert_eq!(say(promote(&cluster, 0), "SET k v EX 600"), "OK");
     let mut reader = Wire::connect(cluster.nodes[1].address()).expect("the node listens");
-    let mut call = |words: &[&str]| text(&reader.call(words).expect("it answers"));
+    let mut call = |words: &[&str]| text(&reader.call(words).expect("a reply"));
     assert_eq!(call(&["READONLY"]), "OK");
     wait::until("the follower has the key", || (call(&["GET", "k"]) == "v").then_some(()));
     set_clock(&cluster.nodes[1], &clocks[1], HOUR_MS);

@@ -1,4 +1,4 @@
-//! `kill -9`: of a leader, of a follower, of everybody.
+//! Durability under `kill -9` of leaders, followers and whole clusters.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,16 +11,16 @@ use super::CLUSTER;
 use super::snapshot::FORGETFUL;
 use super::writer::{Writer, connect};
 
-/// After so many rounds everything that was written is looked for.
+/// The number of crash rounds between two verifications.
 const ROUNDS_AT_ONCE: u64 = 10;
 
-/// Waits until a node has applied what its shard's leader has, as far as a key shows it.
+/// Waits until `node` has the same value for `key` as its leader.
 fn catches_up(cluster: &Cluster, node: usize, key: &str) {
     let leader = cluster.nodes[cluster.leader_of(key)].address();
-    let mut wire = Wire::connect(cluster.nodes[node].address()).expect("it listens");
-    wire.call(&["READONLY"]).expect("it answers");
+    let mut wire = Wire::connect(cluster.nodes[node].address()).expect("connect");
+    wire.call(&["READONLY"]).expect("a reply");
     wait::until("the node has caught up", || {
-        let mine = wire.call(&["GET", key]).expect("it answers");
+        let mine = wire.call(&["GET", key]).expect("a reply");
         let theirs = ask(leader, &format!("GET {key}")).ok()?;
         (!mine.is_null() && mine == theirs).then_some(())
     });
@@ -37,7 +37,7 @@ fn writes_survive_the_death_of_leaders() {
             let heir = cluster.leader_of(key);
             assert_ne!(heir, dead);
             let reply = ask(cluster.nodes[heir].address(), &format!("SET {key} while:it:was:away"));
-            assert_eq!(text(&reply.expect("it answers")), "OK");
+            assert_eq!(text(&reply.expect("a reply")), "OK");
             cluster.nodes[dead].restart();
             catches_up(cluster, dead, key);
         }
@@ -75,8 +75,8 @@ fn a_shard_without_a_majority_acknowledges_nothing() {
     });
 }
 
-/// One, two or all nodes die at any moment, while snapshots are written, sent and read all the time.
-/// `CRASH_ROUNDS=300` has them die so often, `CRASH_APPENDFSYNC=no` without waiting for the disk.
+/// Kills one, two or all nodes at random moments while snapshots are constantly written, sent and
+/// loaded. `CRASH_ROUNDS=300` sets the number of rounds, and `CRASH_APPENDFSYNC=no` disables fsync.
 #[test]
 fn writes_survive_deaths_at_any_moment() {
     let wanted = std::env::var("CRASH_ROUNDS").ok();
@@ -99,7 +99,7 @@ fn writes_survive_deaths_at_any_moment() {
     });
 }
 
-/// Random numbers (xorshift).
+/// An xorshift random number generator.
 struct Chance(u64);
 
 impl Chance {
@@ -111,7 +111,7 @@ impl Chance {
     }
 }
 
-/// Kills one, two or three nodes in the middle of whatever they do, and starts them again.
+/// Kills one, two or three nodes at a random moment and restarts them.
 fn kill_some(cluster: &mut Cluster, chance: &mut Chance) {
     make_log(cluster, chance.below(120));
     std::thread::sleep(Duration::from_millis(chance.below(30) as u64));
@@ -119,23 +119,23 @@ fn kill_some(cluster: &mut Cluster, chance: &mut Chance) {
     let dead = (first..first + count).map(|at| at % 3);
     dead.clone().for_each(|at| cluster.nodes[at].kill());
     if count == 1 {
-        // The log goes on without the dead, perhaps too far for it to catch up from.
+        // The log may advance so far that the killed node needs a snapshot.
         make_log(cluster, chance.below(240));
     }
     dead.for_each(|at| cluster.nodes[at].restart());
     cluster.wait_until_whole();
 }
 
-/// Fifty of these are reason enough for a snapshot.
+/// Writes `count` 20 kB values. About 50 of them trigger a snapshot.
 fn make_log(cluster: &Cluster, count: usize) {
     let (mut connection, value) = (connect(cluster), "v".repeat(20_000));
     for number in 0..count {
-        // It does not matter which of them get through.
+        // Failed writes are irrelevant here.
         let _: RedisResult<()> = connection.set(format!("log:{number}"), &value);
     }
 }
 
-/// Has the replicas compare their states until all three have taken part.
+/// Runs `CLUSTER VERIFY` until all three replicas take part and are equal.
 fn are_equal(cluster: &Cluster) {
     wait::until("all replicas are equal", || {
         let leader = cluster.nodes[*cluster.leaders().first()?].address();
@@ -146,7 +146,7 @@ fn are_equal(cluster: &Cluster) {
         };
         let before = field("cluster_verified_index");
         ask(leader, "CLUSTER VERIFY").ok().filter(|reply| text(reply) == "OK")?;
-        // One that was just writing a snapshot does not take part.
+        // A replica that is writing a snapshot skips the round.
         let deadline = Instant::now() + Duration::from_secs(40);
         while field("cluster_nodes_equal")? != "3" || field("cluster_verified_index") == before {
             assert_eq!(field("cluster_nodes_wrong")?, "");

@@ -1,4 +1,4 @@
-//! Leadership that moves because somebody asked for it.
+//! Planned leadership transfers: failover, drain and graceful shutdown.
 
 use quoris_tests::tool::cli;
 use quoris_tests::wait;
@@ -16,7 +16,7 @@ fn leadership_moves_on_demand_under_a_writer() {
         let new = cluster.followers_of(key)[0];
         let target = cluster.nodes[new].address().to_string();
         let said = cli(&["failover", "--yes", &target]).success();
-        assert!(said.contains(&format!("{target} leads slots")), "{said}");
+        assert!(said.contains(&format!("{target} is now the leader for slots")), "{said}");
         assert_eq!(cluster.leader_of(key), new);
         wait::until("the old leader redirects to the new one", || {
             let reply = ask(cluster.nodes[old].address(), &format!("GET {key}")).ok()?;
@@ -36,8 +36,8 @@ fn no_client_notices_that_leadership_goes_round() {
             let heir = cluster.followers_of(key)[0];
             let address = cluster.nodes[heir].address();
             wait::until("the follower leads", || {
-                // A machine that is very busy may not be able to: then again.
-                ask(address, "CLUSTER FAILOVER").expect("it answers");
+                // The transfer can fail on a loaded machine, so it is retried.
+                ask(address, "CLUSTER FAILOVER").expect("a reply");
                 (cluster.leader_of(key) == heir).then_some(())
             });
             writers.iter().for_each(|writer| writer.wait_for_rounds(1));
@@ -60,7 +60,7 @@ fn a_drained_node_leads_nothing_until_it_may_again() {
         assert_ne!(cluster.leader_of(key), node);
         let status = cli(&["status", &name]).success();
         assert!(status.contains("drained"), "{status}");
-        let refused = text(&ask(address, "CLUSTER FAILOVER").expect("it answers"));
+        let refused = text(&ask(address, "CLUSTER FAILOVER").expect("a reply"));
         assert!(refused.starts_with("ERR This node is drained"), "{refused}");
         cli(&["drain", "--undo", "--yes", &name]).success();
         cli(&["failover", "--yes", &name]).success();
@@ -75,7 +75,7 @@ fn a_leader_that_is_stopped_is_missed_by_nobody() {
     CLUSTER.lend(|cluster| {
         let writer = Writer::start(cluster, "stopped");
         let leader = cluster.leader_of("stopped:key");
-        let status = cluster.nodes[leader].terminate().expect("it takes a signal");
+        let status = cluster.nodes[leader].terminate().expect("send signal");
         assert!(status.success(), "{status}");
         writer.wait_for_rounds(1);
         cluster.nodes[leader].restart();
@@ -89,10 +89,10 @@ fn a_leader_that_is_stopped_is_missed_by_nobody() {
 fn whoever_leads_already_is_not_promoted() {
     CLUSTER.lend(|cluster| {
         let leader = cluster.nodes[cluster.leader_of("foo")].address();
-        let reply = ask(leader, "CLUSTER FAILOVER").expect("it answers");
+        let reply = ask(leader, "CLUSTER FAILOVER").expect("a reply");
         assert_eq!(text(&reply), "ERR You should send CLUSTER FAILOVER to a replica");
         let ended = cli(&["failover", "--yes", &leader.to_string()]);
         assert_eq!(ended.code, Some(4), "{ended:#?}");
-        assert!(ended.stderr.contains("already leads"), "{ended:#?}");
+        assert!(ended.stderr.contains("is already the leader"), "{ended:#?}");
     });
 }

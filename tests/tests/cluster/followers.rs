@@ -1,4 +1,4 @@
-//! Servers of another kind that follow a shard whose nodes die.
+//! Redis and Valkey replicas (PSYNC) of a shard across failovers.
 
 use quoris_tests::cluster::Cluster;
 use quoris_tests::following::{RandomWrites, contents, write};
@@ -13,8 +13,8 @@ const KEY: &str = "followed";
 
 fn follow(redis: &Redis, node: &Node) {
     let port = node.address().port();
-    let reply = ask(redis.address(), &format!("REPLICAOF 127.0.0.1 {port}")).expect("it answers");
-    // It may do so already.
+    let reply = ask(redis.address(), &format!("REPLICAOF 127.0.0.1 {port}")).expect("a reply");
+    // The reply has a suffix if it already replicates from this node.
     assert!(text(&reply).starts_with("OK"), "{reply:?}");
     wait::until("the replica is online", || {
         let said = text(&ask(node.address(), "INFO replication").ok()?);
@@ -28,12 +28,13 @@ fn becomes_equal(redis: &Redis, leader: &Node) {
     assert!(wait::found(|| is_equal(both())).is_some(), "{:#?}", both());
 }
 
-/// Whichever node it is sent to, it has its copy and goes on where it was.
+/// Points the replica at each node in turn. It needs one full resync, and partial resyncs
+/// afterwards.
 fn goes_round(redis: &Redis) {
     let mut cluster = Cluster::start(1, 3, &["--databases", "16"]);
     let first = cluster.leader_of(KEY);
     let grouped = ask(cluster.nodes[first].address(), "XGROUP CREATE stream group 0 MKSTREAM");
-    assert_eq!(text(&grouped.expect("it answers")), "OK");
+    assert_eq!(text(&grouped.expect("a reply")), "OK");
     write(cluster.nodes[first].address(), 5);
     follow(redis, &cluster.nodes[first]);
 
@@ -48,7 +49,8 @@ fn goes_round(redis: &Redis) {
 
     let third = cluster.followers_of(KEY).into_iter().find(|at| *at != first);
     let third = third.expect("there are three");
-    // A node waits only a second for entries that its replica already has, then sends a full copy.
+    // A node waits only one second for entries that its replica already has, then starts a full
+    // resync.
     let applied = |at: usize| {
         quoris_tests::wire::info::<u64>(cluster.nodes[at].address(), "quoris_applied_index")
     };
@@ -67,7 +69,7 @@ fn goes_round(redis: &Redis) {
     for node in [first, second, third] {
         let log = cluster.nodes[node].log();
         let (copies, returns) =
-            (log.matches("has its copy").count(), log.matches("goes on").count());
+            (log.matches("sent the snapshot for a full resync").count(), log.matches("accepted a partial resync").count());
         assert_eq!((copies, returns > 0), (usize::from(node == first), true), "{log}");
     }
 }
@@ -112,23 +114,24 @@ fn who_follows_hears_what_is_published() {
     let cluster = Cluster::start(2, 1, &[]);
     let redis = Redis::start(&[]);
     follow(&redis, &cluster.nodes[0]);
-    let mut listener = Wire::connect(redis.address()).expect("it listens");
-    listener.call(&["SUBSCRIBE", "news"]).expect("it answers");
+    let mut listener = Wire::connect(redis.address()).expect("connect");
+    listener.call(&["SUBSCRIBE", "news"]).expect("a reply");
     for (node, message) in cluster.nodes.iter().zip(["one", "other"]) {
-        // The first node may have yet to ask the other for messages.
+        // The first node may not have subscribed at the other one yet.
         wait::until("it is heard", || {
-            ask(node.address(), &format!("PUBLISH news {message}")).expect("it answers");
-            let heard = listener.reply_if_there().expect("it listens")?;
+            ask(node.address(), &format!("PUBLISH news {message}")).expect("a reply");
+            let heard = listener.reply_if_there().expect("connect")?;
             let heard: Vec<String> = heard.as_slice()?.iter().map(text).collect();
             (heard == ["message", "news", message]).then_some(())
         });
     }
 }
 
-/// How often the leader dies; `FAILOVERS=200` takes minutes.
+/// The default number of leader kills; `FAILOVERS=200` takes minutes.
 const FAILOVERS: usize = 2;
 
-/// Both follow the shard at whichever nodes are there while its leaders die, and hold the same in the end.
+/// The replicas switch between nodes while leaders are killed, and must converge after each
+/// failover.
 #[test]
 fn servers_of_two_kinds_follow_through_failovers() {
     let followers = [Redis::start_newest(&[]), Redis::start_valkey(&[])];
@@ -141,20 +144,20 @@ fn servers_of_two_kinds_follow_through_failovers() {
         for (at, redis) in followers.iter().flatten().enumerate() {
             follow(redis, &cluster.nodes[(round + at) % 3]);
         }
-        let mut wire = Wire::connect(cluster.nodes[leader].address()).expect("it listens");
-        (0..20).for_each(|_| writes.send(&mut wire, 100).expect("it answers"));
+        let mut wire = Wire::connect(cluster.nodes[leader].address()).expect("connect");
+        (0..20).for_each(|_| writes.send(&mut wire, 100).expect("a reply"));
         std::thread::scope(|scope| {
             let last = scope.spawn(|| while writes.send(&mut wire, 10).is_ok() {});
             cluster.nodes[leader].kill();
-            last.join().expect("it does not panic");
+            last.join().expect("no panic");
         });
         let next = cluster.leader_of(KEY);
-        let mut wire = Wire::connect(cluster.nodes[next].address()).expect("it listens");
-        writes.send(&mut wire, 100).expect("it answers");
+        let mut wire = Wire::connect(cluster.nodes[next].address()).expect("connect");
+        writes.send(&mut wire, 100).expect("a reply");
         cluster.nodes[leader].restart();
         cluster.wait_until_whole();
         for (at, redis) in followers.iter().flatten().enumerate() {
-            // Who has followed the node that died turns to another.
+            // Switch nodes, because the replica's master may have been killed.
             follow(redis, &cluster.nodes[(round + at + 1) % 3]);
             becomes_equal(redis, &cluster.nodes[cluster.leader_of(KEY)]);
         }

@@ -94,7 +94,7 @@ fn tool(command: &str, node: &Node) -> Ended {
     cli(&[command, &node.address().to_string()])
 }
 
-/// Runs a command of the tool with the addresses of all these nodes.
+/// Runs a `cluster-cli` command with the addresses of all `nodes`.
 fn tool_on_all(command: &[&str], nodes: &[Node]) -> Ended {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
     let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
@@ -126,7 +126,7 @@ fn signal(node: &Node, signal: &str) {
 /// Restarts a node with these arguments and a secret that its cluster does not know.
 fn restart_with_wrong_secret(node: &mut Node, arguments: &[&str]) {
     let file = node.dir().join("secret");
-    std::fs::write(&file, "not-the-secret-of-this-cluster\n").expect("it can be written");
+    std::fs::write(&file, "not-the-secret-of-this-cluster\n").expect("write file");
     let secret = ["--cluster-secret-file", file.to_str().expect("the path is UTF-8")];
     restart_with(node, &[arguments, &secret].concat());
 }
@@ -258,7 +258,7 @@ fn a_node_of_another_cluster_at_a_members_address_is_never_used() {
     assert_eq!(operate.code, Some(5));
 
     assert_eq!(say(theirs.nodes[theirs.leader_of("key")].address(), "DBSIZE"), "0");
-    let timeout = ask(foreign, "CONFIG GET timeout").expect("it answers");
+    let timeout = ask(foreign, "CONFIG GET timeout").expect("a reply");
     assert_eq!(text(&timeout.as_slice().expect("a name and a value")[1]), "0");
 }
 
@@ -311,14 +311,14 @@ fn sampled_latency_includes_the_wait_for_the_commit() {
     let cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "5000"]);
     let leader = &cluster.nodes[cluster.leader_of("key")];
     let followers = || cluster.nodes.iter().filter(|node| node.pid() != leader.pid());
-    let mut client = Wire::connect(leader.address()).expect("it listens");
+    let mut client = Wire::connect(leader.address()).expect("connect");
     wait::until("a sample shows the stall", || {
         followers().for_each(|node| signal(node, "-STOP"));
-        client.send(&b"SET key value\r\n".repeat(WRITES)).expect("it reads");
+        client.send(&b"SET key value\r\n".repeat(WRITES)).expect("send");
         std::thread::sleep(STALL);
         followers().for_each(|node| signal(node, "-CONT"));
         for _ in 0..WRITES {
-            client.reply().expect("it answers");
+            client.reply().expect("a reply");
         }
         let samples = client.call(&["CLUSTER", "SAMPLES"]).ok()?;
         let fields = samples.as_slice()?.iter().filter_map(Reply::as_slice).flatten();

@@ -1,4 +1,4 @@
-//! Processes that run several nodes.
+//! Hosts: processes that run several nodes.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
@@ -14,9 +14,9 @@ use super::writer::{Writer, connect_to};
 const HOSTS: usize = 3;
 const SHARDS: usize = 4;
 
-/// The hosts of each shard's nodes, the leader's in front.
+/// Returns the host of each node by shard, leader first.
 fn hosts_of_shards(node: SocketAddr) -> Vec<Vec<String>> {
-    let reply = ask(node, "CLUSTER SLOTS").expect("it answers");
+    let reply = ask(node, "CLUSTER SLOTS").expect("a reply");
     let shards = reply.as_slice().expect("it is a list").iter().filter_map(|it| it.as_slice());
     let host = |node: &quoris_resp::Reply| text(&node.as_slice().expect("a node is a list")[0]);
     shards.map(|shard| shard[2..].iter().map(host).collect()).collect()
@@ -43,7 +43,7 @@ fn a_host_may_die_with_all_its_nodes() {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     cli(&[&["create", "--yes"], &names[..]].concat()).success();
 
-    let shards = wait::until("all nodes are known to be well", || {
+    let shards = wait::until("all nodes are healthy", || {
         let shards = hosts_of_shards(addresses[0]);
         shards.iter().all(|hosts| hosts.len() == HOSTS).then_some(shards)
     });
@@ -69,7 +69,7 @@ fn a_host_may_die_with_all_its_nodes() {
     });
     writer.wait_for_rounds(1);
     writer.finish().is_all_there_by(connect_to(&addresses));
-    let status = hosts[0].terminate().expect("it takes a signal");
+    let status = hosts[0].terminate().expect("send signal");
     assert!(status.success(), "{status}");
 }
 
@@ -81,24 +81,24 @@ fn a_node_that_is_down_leaves_the_others_of_its_process_alone() {
     let second = SocketAddr::new(first.ip(), first.port() + 1);
     let in_the_way = TcpListener::bind(second).expect("the port is free");
     host.restart();
-    wait::until("the log says so", || {
-        host.log().contains(&format!("the node on port {} is down", second.port())).then_some(())
+    wait::until("the failure is logged", || {
+        host.log().contains(&format!("node is down port={}", second.port())).then_some(())
     });
     assert!(is_alive(first));
     drop(in_the_way);
     wait::until("it is started again", || is_alive(second).then_some(()));
 
-    let info = text(&ask(second, "INFO server").expect("it answers"));
+    let info = text(&ask(second, "INFO server").expect("a reply"));
     let row = format!("quoris_host_ports:{}-{}\r\n", first.port(), second.port());
     assert!(info.contains(&row), "{info}");
-    assert_eq!(text(&ask(first, "SET here only").expect("it answers")), "OK");
-    assert!(ask(second, "GET here").expect("it answers").is_null(), "each is a cluster by itself");
+    assert_eq!(text(&ask(first, "SET here only").expect("a reply")), "OK");
+    assert!(ask(second, "GET here").expect("a reply").is_null(), "each is a cluster by itself");
 
-    // A client stops the node that it talks to.
+    // SHUTDOWN stops only the node that receives it.
     ask(first, "SHUTDOWN").expect_err("it ends the connection");
     wait::until("the node has stopped", || (!is_alive(first)).then_some(()));
     assert!(is_alive(second));
-    let status = host.terminate().expect("it takes a signal");
+    let status = host.terminate().expect("send signal");
     assert!(status.success(), "{status}");
     assert!(host.log().contains(&format!("node{{port={}}}: ", second.port())), "{}", host.log());
 }

@@ -1,4 +1,5 @@
-//! A Redis that is in use moves into a cluster, and its clients after it; and there is a way back.
+//! Live migration from Redis with `cluster-cli import`: cutover, filtering, and rollback with
+//! `export`.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -13,23 +14,23 @@ use quoris_tests::tool::cli;
 use quoris_tests::wire::{Wire, ask, text};
 use quoris_tests::{binaries, wait};
 
-/// Counters that are written all the time.
+/// The number of counters that the writer increments.
 const COUNTERS: usize = 50;
 
-/// Writes that never end by themselves: counters, and commands on several keys, whose names begin with
-/// `tag`. Ends with what the server has confirmed of each counter when it takes no more. Says when it has
-/// begun.
+/// Continuously increments counters and runs multi-key writes on keys prefixed with `tag`. Signals
+/// after each round. When the server rejects writes at cutover, the thread returns the last
+/// acknowledged value of each counter.
 fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) {
     let ((begun, has_begun), tag) = (channel(), tag.to_owned());
     let writer = spawn(move || {
-        let mut wire = Wire::connect(server).expect("it listens");
+        let mut wire = Wire::connect(server).expect("connect");
         let mut counted = vec![0; COUNTERS];
         let key = |name: &str| format!("{tag}{name}");
         let (one, other, list, copy) = (key("one"), key("other"), key("list"), key("copy"));
         let (union, z1, z2, scripted) = (key("union"), key("z1"), key("z2"), key("scripted"));
         for round in 1.. {
             for (number, last) in counted.iter_mut().enumerate() {
-                match wire.call(&["INCR", &key(&format!("counter:{number}"))]).expect("it answers")
+                match wire.call(&["INCR", &key(&format!("counter:{number}"))]).expect("a reply")
                 {
                     Reply::Integer(value) => *last = value,
                     Reply::Error(text) => {
@@ -47,8 +48,8 @@ fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) 
                 &["ZUNIONSTORE", &union, "2", &z1, &z2],
                 &["EVAL", "redis.call('SET', KEYS[1], ARGV[1])", "1", &scripted, &new],
             ] {
-                // It may be the last one.
-                let _ = wire.call(words).expect("it answers");
+                // These writes may already be rejected by the cutover.
+                let _ = wire.call(words).expect("a reply");
             }
             let _ = begun.send(());
         }
@@ -57,18 +58,18 @@ fn write(server: SocketAddr, tag: &str) -> (Receiver<()>, JoinHandle<Vec<i64>>) 
     (has_begun, writer)
 }
 
-/// Asks the leader of a cluster that has the key in a request.
+/// Sends a command to the leader that owns its first key.
 fn ask_owner(cluster: &Cluster, db: &str, words: &[&str]) -> Reply {
-    // A key of the same slot that is no collection.
+    // Find the leader with a key of the same slot on which GET cannot fail with WRONGTYPE.
     let tag = words[1].split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     let tag = tag.map_or(words[1], |(tag, _)| tag);
     let leader = cluster.nodes[cluster.leader_of(&format!("{{{tag}}}"))].address();
-    let mut wire = Wire::connect(leader).expect("it listens");
-    wire.call(&["SELECT", db]).expect("it answers");
-    wire.call(words).expect("it answers")
+    let mut wire = Wire::connect(leader).expect("connect");
+    wire.call(&["SELECT", db]).expect("a reply");
+    wire.call(words).expect("a reply")
 }
 
-/// What was confirmed is there, once.
+/// Asserts that every acknowledged increment was applied exactly once.
 fn has_counted(cluster: &Cluster, tag: &str, counted: &[i64]) {
     for (number, last) in counted.iter().enumerate() {
         let key = format!("{tag}counter:{number}");
@@ -77,12 +78,12 @@ fn has_counted(cluster: &Cluster, tag: &str, counted: &[i64]) {
 }
 
 fn key_count(servers: impl Iterator<Item = SocketAddr>) -> i64 {
-    servers.filter_map(|it| ask(it, "DBSIZE").expect("it answers").as_integer()).sum()
+    servers.filter_map(|it| ask(it, "DBSIZE").expect("a reply").as_integer()).sum()
 }
 
 fn moves_in(redis: &Redis) {
     let server = redis.address();
-    let say = |line: &str| ask(server, line).expect("it answers");
+    let say = |line: &str| ask(server, line).expect("a reply");
     for number in 0..2000 {
         let reply = say(&format!("SET key:{number} {number}"));
         assert_eq!(text(&reply), "OK");
@@ -93,11 +94,11 @@ fn moves_in(redis: &Redis) {
     say("ZADD z2 3 b 4 c");
     say("XADD stream 1-1 field value");
     say("SET brief x EX 1000000");
-    let mut other = Wire::connect(server).expect("it listens");
+    let mut other = Wire::connect(server).expect("connect");
     for words in
         [&["SELECT", "5"][..], &["HSET", "hash", "field", "value"], &["SADD", "set", "1", "x"]]
     {
-        other.call(words).expect("it answers");
+        other.call(words).expect("a reply");
     }
     let (has_begun, writer) = write(server, "");
     has_begun.recv().expect("it writes");
@@ -112,7 +113,7 @@ fn moves_in(redis: &Redis) {
     let counted = writer.join().expect("it ends when the old server takes no more");
     has_counted(&cluster, "", &counted);
     let get = |db, words: &[&str]| ask_owner(&cluster, db, words);
-    let mut there = Wire::connect(server).expect("it listens");
+    let mut there = Wire::connect(server).expect("connect");
     for words in [
         &["GET", "key:1234"][..],
         &["GET", "one"],
@@ -122,7 +123,7 @@ fn moves_in(redis: &Redis) {
         &["ZRANGE", "union", "0", "-1", "WITHSCORES"],
         &["XRANGE", "stream", "-", "+"],
     ] {
-        assert_eq!(get("0", words), there.call(words).expect("it answers"), "{words:?}");
+        assert_eq!(get("0", words), there.call(words).expect("a reply"), "{words:?}");
     }
     assert_eq!(text(&get("5", &["HGET", "hash", "field"])), "value");
     assert!(get("0", &["TTL", "brief"]).as_integer().is_some_and(|left| left > 0));
@@ -137,13 +138,13 @@ fn moves_in(redis: &Redis) {
 fn a_part_moves_in_under_other_names() {
     let redis = Redis::start(&[]);
     let server = redis.address();
-    let mut there = Wire::connect(server).expect("it listens");
+    let mut there = Wire::connect(server).expect("connect");
     for words in [
         &["MSET", "user:1", "a", "user:tmp", "b", "other", "c"][..],
         &["SELECT", "5"],
         &["SET", "user:2", "d"],
     ] {
-        there.call(words).expect("it answers");
+        there.call(words).expect("a reply");
     }
     let cluster = Cluster::start(1, 1, &["--databases", "16"]);
     let here = cluster.nodes[0].address();
@@ -153,9 +154,9 @@ fn a_part_moves_in_under_other_names() {
     let said = cli(&[&command[..], &part].concat()).success();
     assert!(said.contains("\"keys\":2,"), "{said}");
     assert!(said.contains("\"compared\":2,"), "{said}");
-    let values = ask(here, "MGET shop:1 shop:2").expect("it answers");
+    let values = ask(here, "MGET shop:1 shop:2").expect("a reply");
     assert_eq!(values, Reply::Array(vec![Reply::Bulk("a".into()), Reply::Bulk("d".into())]));
-    assert_eq!(ask(here, "DBSIZE").expect("it answers").as_integer(), Some(2));
+    assert_eq!(ask(here, "DBSIZE").expect("a reply").as_integer(), Some(2));
 
     let compare = || {
         let command = ["compare", &old, &new, "--database", "5=0", "--rounds", "1", "--json"];
@@ -163,21 +164,21 @@ fn a_part_moves_in_under_other_names() {
     };
     let said = compare().success();
     assert!(said.contains("\"equal\":2"), "{said}");
-    ask(here, "SET shop:2 changed").expect("it answers");
+    ask(here, "SET shop:2 changed").expect("a reply");
     let differs = compare();
     assert_eq!(differs.code, Some(1), "{differs:?}");
     assert!(differs.stdout.contains("{\"database\":5,\"key\":\"user:2\"}"), "{differs:?}");
 }
 
-/// A Redis gets everything that a cluster has, and what changes then.
+/// `export` copies the cluster to a Redis server and then streams its changes.
 #[test]
 fn the_way_back_is_kept_open() {
     let cluster = Cluster::start(2, 1, &["--databases", "16"]);
     let here = cluster.nodes[0].address().to_string();
     let say = |words: &[&str]| {
         let leader = cluster.nodes[cluster.leader_of(&format!("{{{}}}", words[1]))].address();
-        let mut wire = Wire::connect(leader).expect("it listens");
-        wire.call(words).expect("it answers")
+        let mut wire = Wire::connect(leader).expect("connect");
+        wire.call(words).expect("a reply")
     };
     for number in 0..1000 {
         say(&["SET", &format!("key:{number}"), &number.to_string()]);
@@ -186,10 +187,10 @@ fn the_way_back_is_kept_open() {
     let (server, there) = (redis.address(), redis.address().to_string());
     let said = cli(&["export", &here, &there, "--once", "--json"]).success();
     assert!(said.contains("\"keys\":1000"), "{said}");
-    assert_eq!(text(&ask(server, "GET key:77").expect("it answers")), "77");
+    assert_eq!(text(&ask(server, "GET key:77").expect("a reply")), "77");
     let refused = cli(&["export", &here, &there, "--once"]);
     assert_eq!(refused.code, Some(4), "there are keys already: {refused:?}");
-    ask(server, "FLUSHALL").expect("it answers");
+    ask(server, "FLUSHALL").expect("a reply");
 
     let mut follow = Command::new(binaries::cli());
     follow.args(["export", &here, &there]).stderr(Stdio::null()).stdout(Stdio::null());
@@ -201,13 +202,13 @@ fn the_way_back_is_kept_open() {
     say(&["DEL", "key:77"]);
     say(&["RPUSH", "key:list", "a", "b"]);
     wait::until("changes arrive", || {
-        let has = |line: &str, value: &str| text(&ask(server, line).expect("it answers")) == value;
+        let has = |line: &str, value: &str| text(&ask(server, line).expect("a reply")) == value;
         let is_equal =
             has("GET fresh", "1") && has("EXISTS key:77", "0") && has("LLEN key:list", "2");
         is_equal.then_some(())
     });
-    follow.kill().expect("it is our child");
-    follow.wait().expect("it is our child");
+    follow.kill().expect("a child process");
+    follow.wait().expect("a child process");
 }
 
 #[test]
@@ -229,9 +230,9 @@ fn a_redis_cluster_moves_in_while_it_is_written_to() {
     let tags: Vec<String> = (0..3).map(|master| old.tag_of(master)).collect();
     let mut writers = Vec::new();
     for (server, tag) in servers().zip(&tags) {
-        let mut there = Wire::connect(server).expect("it listens");
+        let mut there = Wire::connect(server).expect("connect");
         for number in 0..500 {
-            there.call(&["SET", &format!("{tag}key:{number}"), "x"]).expect("it answers");
+            there.call(&["SET", &format!("{tag}key:{number}"), "x"]).expect("a reply");
         }
         for (kind, name, values) in [
             ("SET", "turn:0", &["0"][..]),
@@ -239,7 +240,7 @@ fn a_redis_cluster_moves_in_while_it_is_written_to() {
             ("ZADD", "z1", &["1", "a"]),
         ] {
             let key = format!("{tag}{name}");
-            let reply = there.call(&[&[kind, &key], values].concat()).expect("it answers");
+            let reply = there.call(&[&[kind, &key], values].concat()).expect("a reply");
             assert!(reply.as_error().is_none(), "{reply:?}");
         }
         let (has_begun, writer) = write(server, tag);
@@ -257,13 +258,12 @@ fn a_redis_cluster_moves_in_while_it_is_written_to() {
     assert_eq!(here, key_count(servers()), "there is no key too many");
 }
 
-/// Databases that change places while they are copied.
 #[test]
 fn exchanged_databases_arrive_where_they_are() {
     let redis = Redis::start(&[]);
     let server = redis.address();
-    let mut there = Wire::connect(server).expect("it listens");
-    let mut say = |words: &[&str]| there.call(words).expect("it answers");
+    let mut there = Wire::connect(server).expect("connect");
+    let mut say = |words: &[&str]| there.call(words).expect("a reply");
     say(&["MSET", "both", "0", "only-0", "0"]);
     say(&["SELECT", "1"]);
     say(&["MSET", "both", "1", "only-1", "1"]);
@@ -275,13 +275,14 @@ fn exchanged_databases_arrive_where_they_are() {
         follow.stderr(Stdio::null()).stdout(Stdio::null()).spawn().expect("it was built");
     wait::until("all keys are there", || (key_count([here].into_iter()) == 2).then_some(()));
     say(&["SWAPDB", "0", "1"]);
-    // It was in the other database, and may still be there for the cluster.
+    // This key moved from database 0 with the swap, so the importer must delete it from the right
+    // one.
     say(&["DEL", "only-0"]);
     say(&["SET", "last", "1"]);
-    let mut wire = Wire::connect(here).expect("it listens");
+    let mut wire = Wire::connect(here).expect("connect");
     let mut keys = |db: &str| {
-        wire.call(&["SELECT", db]).expect("it answers");
-        let found = wire.call(&["KEYS", "*"]).expect("it answers");
+        wire.call(&["SELECT", db]).expect("a reply");
+        let found = wire.call(&["KEYS", "*"]).expect("a reply");
         let mut found: Vec<String> = found.as_slice().expect("an array").iter().map(text).collect();
         found.sort_unstable();
         found
@@ -289,9 +290,9 @@ fn exchanged_databases_arrive_where_they_are() {
     wait::until("both are as they are there", || {
         (keys("0") == ["both", "only-1"] && keys("1") == ["both", "last"]).then_some(())
     });
-    assert_eq!(text(&ask(here, "GET both").expect("it answers")), "1");
-    follow.kill().expect("it is our child");
-    follow.wait().expect("it is our child");
+    assert_eq!(text(&ask(here, "GET both").expect("a reply")), "1");
+    follow.kill().expect("a child process");
+    follow.wait().expect("a child process");
 }
 
 #[test]
@@ -303,8 +304,8 @@ fn what_cannot_be_followed_is_refused() {
     let replica = Redis::start(&["--replicaof", "127.0.0.1", &port]);
     let refused = cli(&["import", &replica.address().to_string(), &new]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(refused.stderr.contains(&format!("name its master, 127.0.0.1:{port}")), "{refused:?}");
+    assert!(refused.stderr.contains(&format!("specify its master, 127.0.0.1:{port}")), "{refused:?}");
     let refused = cli(&["import", &master.address().to_string(), &new]);
     assert_eq!(refused.code, Some(3), "it wants a password: {refused:?}");
-    assert_eq!(text(&ask(cluster.nodes[0].address(), "DBSIZE").expect("it answers")), "0");
+    assert_eq!(text(&ask(cluster.nodes[0].address(), "DBSIZE").expect("a reply")), "0");
 }

@@ -1,4 +1,4 @@
-//! What the nodes remember of a cluster, and how it is told.
+//! The event log, as shown by `cluster-cli log events`.
 
 use std::process::{Command, Stdio};
 
@@ -7,7 +7,7 @@ use quoris_tests::tool::cli;
 use quoris_tests::wire::{ask, text};
 use quoris_tests::{binaries, wait};
 
-/// What `log events` tells of the cluster now.
+/// Returns the output of `log events` for node `at`.
 fn story(cluster: &Cluster, at: usize) -> String {
     cli(&["log", "events", &cluster.nodes[at].address().to_string()]).success()
 }
@@ -26,8 +26,8 @@ fn a_failover_is_told_once_by_whoever_is_asked() {
     let mut follow = follow.expect("cluster-cli was built");
 
     cluster.nodes[killed].kill();
-    let lost = format!("{killed_address} does not answer");
-    let told = wait::until("the loss is told", || {
+    let lost = format!("{killed_address} is unreachable");
+    let told = wait::until("the failure is reported", || {
         let told = story(&cluster, asked);
         (told.contains(&lost) && told.contains("ms without a leader")).then_some(told)
     });
@@ -39,16 +39,16 @@ fn a_failover_is_told_once_by_whoever_is_asked() {
     assert!(times.is_sorted(), "{told}");
 
     cluster.nodes[killed].restart();
-    let found = format!("{killed_address} answers again");
-    wait::until("its return is told", || story(&cluster, asked).contains(&found).then_some(()));
-    // Whoever followed has seen all of it.
+    let found = format!("{killed_address} is reachable again");
+    wait::until("the recovery is reported", || story(&cluster, asked).contains(&found).then_some(()));
+    // `--follow` has printed the same events.
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(
         follow.stdout.take().expect("it is piped"),
     ));
-    let seen = lines.any(|line| line.expect("it is text").contains(&found));
-    assert!(seen, "the story ended early");
-    follow.kill().expect("it is our child");
-    follow.wait().expect("it is our child");
+    let seen = lines.any(|line| line.expect("valid UTF-8").contains(&found));
+    assert!(seen, "the followed output ended early");
+    follow.kill().expect("a child process");
+    follow.wait().expect("a child process");
 }
 
 #[test]
@@ -56,11 +56,11 @@ fn a_node_remembers_its_earlier_lives() {
     let mut cluster = Cluster::start(1, 1, &[]);
     let node = &mut cluster.nodes[0];
     let address = node.address();
-    let call = |line: &str| text(&ask(address, line).expect("it answers"));
+    let call = |line: &str| text(&ask(address, line).expect("a reply"));
     assert_eq!(call("CONFIG SET maxclients 777 requirepass secret"), "OK");
     node.terminate().expect("it is asked to stop");
     node.restart();
-    // The password is the cluster's from then on.
+    // The password persists across the restart.
     let told = cli(&["log", "events", &address.to_string(), "--password", "secret"]).success();
     for part in ["maxclients set to '777'", "requirepass set to '(redacted)'", "stopped: shutdown"]
     {

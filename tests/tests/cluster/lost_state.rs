@@ -40,7 +40,7 @@ fn wait_for_value(node: &Node, value: &str) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("it runs").success());
+    assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("a running process").success());
 }
 
 /// Keeps a copy of the data directory for [`roll_back`].
@@ -49,7 +49,8 @@ fn remember(node: &Node) {
     copy(&node.data(), &node.dir().join("old"));
 }
 
-/// Replaces one directory of a stopped node by its remembered copy; `""` is the whole of it.
+/// Replaces one directory of a stopped node with its saved copy; `""` means the whole data
+/// directory.
 fn roll_back(node: &Node, part: &str) {
     fs::remove_dir_all(node.data().join(part)).expect("it exists");
     copy(&node.dir().join("old").join(part), &node.data().join(part));
@@ -191,7 +192,7 @@ fn writes_that_the_majority_has_lost_are_preserved_across_a_restart() {
         set(&cluster, &format!("lost-{number}"));
     }
     followers.into_iter().for_each(|follower| cluster.nodes[follower].kill());
-    cluster.nodes[ahead].terminate().expect("it runs");
+    cluster.nodes[ahead].terminate().expect("a running process");
     for follower in followers {
         roll_back(&cluster.nodes[follower], "aof");
         cluster.nodes[follower].restart();

@@ -1,8 +1,8 @@
-//! Clusters of real processes: what their nodes say to clients, and what is left after crashes.
+//! End-to-end cluster tests with real node processes.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "it looks at real processes from outside, where there is no simulated time"
+    reason = "these tests observe real processes, so time is not simulated"
 )]
 
 mod addresses;
@@ -41,6 +41,6 @@ mod writer;
 use quoris_tests::cluster::Cluster;
 use quoris_tests::shared::Shared;
 
-/// Three shards of three nodes. Where no leader is killed, an election would only be a machine too
-/// busy to send heartbeats, so they are slow.
+/// Three shards of three nodes. The long node timeout avoids spurious elections on a loaded
+/// machine.
 static CLUSTER: Shared = Shared::new(|| Cluster::start(3, 3, &["--cluster-node-timeout", "2000"]));

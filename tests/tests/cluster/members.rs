@@ -1,4 +1,4 @@
-//! Nodes that join, die, are replaced and leave, while clients write.
+//! Membership changes under write load: adding, replacing and removing nodes.
 
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
@@ -10,10 +10,10 @@ use super::writer::Writer;
 
 const ARGUMENTS: &[&str] = &["--cluster-node-timeout", "1000"];
 
-/// Has the replicas compare their states, and waits until so many have found them equal.
+/// Runs `CLUSTER VERIFY` and waits until `replicas` nodes are reported equal.
 fn are_equal(cluster: &Cluster, replicas: usize) {
     let leader = cluster.nodes[cluster.leaders()[0]].address();
-    wait::until("it has begun", || {
+    wait::until("verification has started", || {
         (text(&ask(leader, "CLUSTER VERIFY").ok()?) == "OK").then_some(())
     });
     wait::until("all replicas are equal", || {
@@ -25,9 +25,9 @@ fn are_equal(cluster: &Cluster, replicas: usize) {
 
 #[test]
 fn a_node_gets_company_loses_some_and_is_replaced_itself() {
-    // It has never heard of a cluster, and has data.
+    // Start from a standalone node that already has data.
     let first = Node::start(ARGUMENTS);
-    assert_eq!(text(&ask(first.address(), "SET old here").expect("it answers")), "OK");
+    assert_eq!(text(&ask(first.address(), "SET old here").expect("a reply")), "OK");
     let mut cluster = Cluster::of(1, vec![first]);
     for _ in 0..2 {
         cluster.join(Node::start(ARGUMENTS), "");
@@ -35,7 +35,7 @@ fn a_node_gets_company_loses_some_and_is_replaced_itself() {
     let writer = Writer::start(&cluster, "members come and go");
     are_equal(&cluster, 3);
 
-    // One dies for good, and an empty one takes its place.
+    // Replace a permanently failed node with an empty one.
     let dead = cluster.leaders()[0];
     cluster.nodes[dead].kill();
     writer.wait_for_rounds(1);
@@ -45,18 +45,18 @@ fn a_node_gets_company_loses_some_and_is_replaced_itself() {
     writer.wait_for_rounds(1);
     are_equal(&cluster, 3);
 
-    // Whoever would leave no majority behind stays.
+    // A removal that would break the quorum is rejected.
     let doomed = (cluster.leaders()[0] + 1) % 3;
     cluster.nodes[doomed].kill();
     let other = (0..3).find(|at| *at != doomed && !cluster.leaders().contains(at));
     let refused = cluster.forget(other.expect("one of three")).expect_err("two are too few");
-    assert!(refused.contains("would have no majority"), "{refused}");
+    assert!(refused.contains("would have no quorum"), "{refused}");
     cluster.nodes[doomed].restart();
     cluster.wait_until_whole();
 
     writer.finish().is_all_there(&cluster);
 
-    // All leave but one, the leaders first. They serve nobody from then on.
+    // Remove the leader twice, leaving one node. Removed nodes reject requests.
     let writer = Writer::start(&cluster, "one is left");
     let mut left = Vec::new();
     for _ in 0..2 {
@@ -65,7 +65,7 @@ fn a_node_gets_company_loses_some_and_is_replaced_itself() {
         cluster.wait_until_whole();
     }
     writer.finish().is_all_there(&cluster);
-    assert_eq!(text(&ask(cluster.nodes[0].address(), "GET old").expect("it answers")), "here");
+    assert_eq!(text(&ask(cluster.nodes[0].address(), "GET old").expect("a reply")), "here");
 
     let mut node = left.pop().expect("two have left");
     let asked = |node: &Node, line: &str| {
@@ -80,15 +80,15 @@ fn a_node_gets_company_loses_some_and_is_replaced_itself() {
         let said = asked(&node, command);
         assert!(said.starts_with("CLUSTERDOWN This node was removed"), "{command}: {said}");
     }
-    // Emptied, it is as good as new, and may join again.
+    // After a reset, the node can join again.
     let id = asked(&node, "CLUSTER MYID");
-    wait::until("it may be emptied", || {
+    wait::until("the reset is accepted", || {
         let said = asked(&node, "CLUSTER RESET");
-        // The others have to have learnt to do without it, which takes as long as it takes.
+        // The reset is rejected until the remaining members have completed the removal.
         assert!(said == "OK" || said.starts_with("TRYAGAIN"), "{said}");
         (said == "OK").then_some(())
     });
-    wait::until("it has another name", || {
+    wait::until("the node has a new ID", || {
         let now = asked(&node, "CLUSTER MYID");
         (now.len() == 40 && now != id).then_some(())
     });
@@ -100,8 +100,8 @@ fn a_node_gets_company_loses_some_and_is_replaced_itself() {
 #[test]
 fn a_node_that_was_replaced_may_be_switched_off_at_once() {
     let mut old = Node::start(&[]);
-    assert_eq!(text(&ask(old.address(), "SET key value").expect("it answers")), "OK");
-    // The second change needs the topology to have survived the first.
+    assert_eq!(text(&ask(old.address(), "SET key value").expect("a reply")), "OK");
+    // The second replacement requires the topology group to have survived the first.
     for _ in 0..2 {
         let new = Node::start(&[]);
         let [from, to] = [&old, &new].map(|node| node.address().to_string());
@@ -128,7 +128,7 @@ fn a_node_of_a_full_shard_is_replaced() {
 #[test]
 fn a_cluster_that_has_grown_remembers_that_when_all_of_it_starts_again() {
     let mut cluster = Cluster::of(1, vec![Node::start(&[])]);
-    // So much log that the topology has a snapshot, which knows of the first node only.
+    // Force a topology snapshot that contains only the first node.
     for round in 0..50 {
         let request = format!("ACL SETUSER filler reset ~{round}{}", "x".repeat(30_000));
         assert_eq!(say(cluster.nodes[0].address(), &request), "OK");
@@ -164,18 +164,19 @@ fn the_tools_of_redis_add_a_node_and_take_it_away() {
         };
         cluster.nodes.iter().all(|node| knows(node).is_some()).then_some(())
     });
-    let id = text(&ask(cluster.nodes[1].address(), "CLUSTER MYID").expect("it answers"));
+    let id = text(&ask(cluster.nodes[1].address(), "CLUSTER MYID").expect("a reply"));
     let said = run("redis-cli", &["--cluster", "del-node", &host, &id], "").success();
     assert!(said.contains("Sending CLUSTER RESET SOFT"), "{said}");
     wait::until("it is alone again, under another name", || {
         let nodes = text(&ask(cluster.nodes[1].address(), "CLUSTER NODES").ok()?);
         (nodes.lines().count() == 1 && !nodes.contains(&id)).then_some(())
     });
-    let nodes = text(&ask(cluster.nodes[0].address(), "CLUSTER NODES").expect("it answers"));
+    let nodes = text(&ask(cluster.nodes[0].address(), "CLUSTER NODES").expect("a reply"));
     assert_eq!(nodes.lines().count(), 1, "{nodes}");
 }
 
-/// It listens everywhere and is recorded at one address; then it only listens at another.
+/// The node is recorded at 127.0.0.2 while it listens on all addresses, and then binds only
+/// 127.0.0.1.
 #[test]
 fn a_node_that_does_not_know_that_it_has_moved_is_found() {
     let mut cluster = Cluster::of(1, vec![Node::start(ARGUMENTS)]);
@@ -190,7 +191,7 @@ fn a_node_that_does_not_know_that_it_has_moved_is_found() {
     cluster.nodes[moved].restart();
     let now = cluster.nodes[moved].address().to_string();
     for node in &cluster.nodes {
-        wait::until("all are told where it is", || {
+        wait::until("all nodes list the new address", || {
             let nodes = text(&ask(node.address(), "CLUSTER NODES").ok()?);
             nodes.contains(&format!(" {now}@")).then_some(())
         });

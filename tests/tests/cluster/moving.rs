@@ -1,4 +1,4 @@
-//! Slots that move between shards, under clients that do not notice.
+//! Slot migration under client load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use redis::{Commands as _, Script};
 
 use super::writer::{Writer, connect};
 
-/// What all clients of a test agree on.
+/// The stop flag and round counter shared by the clients of a test.
 #[derive(Default)]
 struct Course {
     is_over: AtomicBool,
@@ -23,16 +23,16 @@ struct Course {
 }
 
 impl Course {
-    /// Waits until all clients together have got so much further.
+    /// Waits until the clients have completed `more` additional rounds in total.
     fn wait_for_rounds(&self, more: u64) {
         let target = self.rounds.load(Ordering::SeqCst) + more;
-        wait::until("the clients get on", || {
+        wait::until("the clients make progress", || {
             (self.rounds.load(Ordering::SeqCst) >= target).then_some(())
         });
     }
 }
 
-/// Runs a client that checks every reply, and fails the test at the first error.
+/// Spawns a client that runs `round` repeatedly until the test is over.
 fn client(
     cluster: &Cluster,
     course: &Arc<Course>,
@@ -76,7 +76,7 @@ fn clients_do_not_notice_that_slots_move() {
             .key(format!("{tag}list"))
             .arg(number)
             .invoke(connection)
-            .expect("it runs");
+            .expect("a running process");
         assert_eq!(count, number / 16 + u64::from(number % 16 > 0));
     });
     let pushes = client(&cluster, &course, |connection, number| {
@@ -85,8 +85,8 @@ fn clients_do_not_notice_that_slots_move() {
     });
     let pops = client(&cluster, &course, |connection, number| {
         let queue = format!("queue:{}", number % 8);
-        let popped: Option<(String, u64)> = connection.blpop(&queue, 5.0).expect("it waits");
-        // At the end nobody pushes any more.
+        let popped: Option<(String, u64)> = connection.blpop(&queue, 5.0).expect("the client is blocked");
+        // The pop times out once the producer has stopped.
         assert!(popped.is_none_or(|popped| popped == (queue, number)));
     });
     for _ in 0..3 {
@@ -119,7 +119,7 @@ fn a_slot_without_keys_is_served_when_it_comes_back() {
 #[test]
 fn slots_stay_where_they_are_if_the_target_has_no_room() {
     let (large, small) = (Node::start(&[]), Node::start(&[]));
-    // It has to remember this when it joins.
+    // The setting must survive joining the cluster.
     assert_eq!(say(small.address(), "CONFIG SET maxmemory 10mb"), "OK");
     let [from, to] = [&large, &small].map(|node| node.address().to_string());
     cli(&["add-shard", "--yes", "--empty", "--node", &from, &to]).success();
@@ -150,7 +150,7 @@ fn a_migration_outlives_the_leaders_of_both_sides() {
     let writer = Writer::start(&cluster, "moving");
     let heir = cluster.leader_of(target);
     begin(&cluster, "0 8191", heir);
-    // It is held in its first attempt until both leaders are gone.
+    // Pause the migration in its first attempt until both leaders have been killed.
     let id = wait::until("the first attempt has begun", || {
         let job = jobs(running(&cluster)?).into_iter().next()?;
         let is_begun = job.iter().any(|(name, value)| name == "attempt" && value == "1");
@@ -173,12 +173,12 @@ fn a_migration_outlives_the_leaders_of_both_sides() {
     }
     say(&cluster, "RESUME");
     let job = wait_until_moved(&cluster);
-    let attempts = job.iter().find(|(name, _)| name == "attempt").expect("it is told");
+    let attempts = job.iter().find(|(name, _)| name == "attempt").expect("a reply");
     assert!(attempts.1.parse::<u32>().expect("a number") > 1, "{job:?}");
     writer.finish().is_all_there(&cluster);
     let mut connection = connect(&cluster);
     for number in 0..LARGE {
-        let length: usize = connection.strlen(format!("large:{number}")).expect("it is there");
+        let length: usize = connection.strlen(format!("large:{number}")).expect("it exists");
         assert_eq!(length, 50_001, "large:{number}");
     }
 }

@@ -1,4 +1,4 @@
-//! `cluster-cli operate`: a cluster follows the list of its nodes, while clients write.
+//! The controller (`cluster-cli operate`) reconciles the cluster with a node list under write load.
 
 use quoris_tests::cluster::Cluster;
 use quoris_tests::node::Node;
@@ -8,14 +8,14 @@ use quoris_tests::wire::ask;
 
 use super::writer::Writer;
 
-/// Has the cluster be made of these nodes.
+/// Runs one reconciliation with `nodes` as the desired membership.
 fn operate(nodes: &[Node]) -> Ended {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
     let names = addresses.iter().map(String::as_str);
     cli(&["operate", "--once"].into_iter().chain(names).collect::<Vec<_>>())
 }
 
-/// The same, and fails unless so many shards come of it.
+/// Reconciles and waits for a healthy cluster of `shards` shards.
 fn becomes(shards: usize, nodes: Vec<Node>) -> Cluster {
     operate(&nodes).success();
     let cluster = Cluster::of(shards, nodes);
@@ -30,11 +30,11 @@ fn the_cluster_follows_the_list_of_its_nodes() {
     let mut cluster = becomes(1, vec![start(), start(), start()]);
     let writer = Writer::start(&cluster, "operated");
 
-    // One comes back without its data.
+    // One node restarts with an empty data directory.
     let lost = &mut cluster.nodes[2];
     lost.kill();
     let waiting = operate(&cluster.nodes);
-    assert!(waiting.stderr.contains("is it running there?"), "{waiting:?}");
+    assert!(waiting.stderr.contains("is the node running?"), "{waiting:?}");
     let lost = &mut cluster.nodes[2];
     std::fs::remove_dir_all(lost.data()).expect("the node has stopped");
     std::fs::create_dir(lost.data()).expect("its place is free");
@@ -42,13 +42,13 @@ fn the_cluster_follows_the_list_of_its_nodes() {
     let mut nodes = becomes(1, cluster.nodes).nodes;
     writer.wait_for_rounds(1);
 
-    // Twice as many are two shards.
+    // Six nodes form two shards.
     nodes.extend([start(), start(), start()]);
     let cluster = becomes(2, nodes);
     writer.wait_for_rounds(1);
     writer.finish().is_all_there(&cluster);
 
-    // The first three go.
+    // Remove the first three nodes.
     let writer = Writer::start(&cluster, "moved");
     let mut nodes = cluster.nodes;
     let left = nodes.split_off(3);
@@ -61,7 +61,7 @@ fn the_cluster_follows_the_list_of_its_nodes() {
     }
     writer.finish().is_all_there(&cluster);
 
-    // And they come back, as a shard that has nothing to do with the old one.
+    // The removed nodes rejoin as a new shard.
     let all = cluster.nodes.into_iter().chain(nodes).collect();
     becomes(2, all);
 }
@@ -69,8 +69,8 @@ fn the_cluster_follows_the_list_of_its_nodes() {
 #[test]
 fn what_does_not_fit_is_refused() {
     let node = Node::start(&[]);
-    ask(node.address(), "SET somebodys data").expect("it answers");
+    ask(node.address(), "SET somebodys data").expect("a reply");
     let refused = operate(&[node]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(refused.stderr.contains("1 nodes do not make shards of 3"), "{refused:?}");
+    assert!(refused.stderr.contains("1 nodes cannot be split into shards of 3"), "{refused:?}");
 }

@@ -1,4 +1,4 @@
-//! Nodes that forget the end of their log, as those do that lose power with `appendfsync everysec`.
+//! Nodes that lose the unsynced tail of their log, as on power loss with `appendfsync everysec`.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use quoris_tests::tool::cli;
 use quoris_tests::wait;
 use quoris_tests::wire::{Wire, ask, say, text};
 
-/// A shard, its leader and its followers.
+/// Starts a shard and returns it with the indexes of its leader and followers.
 fn shard() -> (Cluster, [usize; 3]) {
     let arguments = ["--appendfsync", "no", "--cluster-node-timeout", "2000"];
     let cluster = Cluster::start(1, 3, &arguments);
@@ -19,17 +19,17 @@ fn shard() -> (Cluster, [usize; 3]) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("it runs").success());
+    assert!(Command::new("cp").arg("-r").args([from, to]).status().expect("a running process").success());
 }
 
-/// What its log holds now is what the disk has.
+/// Saves the current log as the state that survives [`lose_power`].
 fn sync(node: &Node) {
     copy(&node.data().join("aof"), &node.dir().join("synced"));
 }
 
 fn lose_power(node: &mut Node) {
     node.kill();
-    fs::remove_dir_all(node.data().join("aof")).expect("it is there");
+    fs::remove_dir_all(node.data().join("aof")).expect("it exists");
     copy(&node.dir().join("synced"), &node.data().join("aof"));
 }
 
@@ -49,7 +49,7 @@ fn wait_until_it_has(node: &Node, value: &str) {
     });
 }
 
-/// Many writes that the followers will forget.
+/// Makes 50 writes that the followers will lose.
 fn write_unsynced(cluster: &Cluster, leader: usize, followers: [usize; 2]) {
     write(&cluster.nodes[leader], "synced", 1);
     for follower in followers {
@@ -59,7 +59,7 @@ fn write_unsynced(cluster: &Cluster, leader: usize, followers: [usize; 2]) {
     write(&cluster.nodes[leader], "lost", 50);
 }
 
-/// Returns the new leader, which has written something else.
+/// Makes the followers lose power and elect a leader, which writes a new value. Returns its index.
 fn elect_after_power_cut(cluster: &mut Cluster, followers: [usize; 2]) -> usize {
     for step in [lose_power, Node::restart] {
         for follower in followers {
@@ -102,7 +102,7 @@ fn a_node_with_writes_that_the_majority_has_forgotten_stops_and_is_repaired() {
     let preserved = super::wiped::lost_writes(&cluster.nodes[ahead]);
     assert!(preserved.matches("SET key lost").count() >= 50, "{preserved}");
     let (dir, other) = (cluster.nodes[ahead].data(), cluster.nodes[leader].address());
-    cli(&["repair", dir.to_str().expect("it is text"), &other.to_string()]).success();
+    cli(&["repair", dir.to_str().expect("valid UTF-8"), &other.to_string()]).success();
     follows(&mut cluster, ahead, leader);
 }
 

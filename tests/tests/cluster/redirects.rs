@@ -1,4 +1,4 @@
-//! Which node answers for which key, byte for byte.
+//! Exact `MOVED`, `CROSSSLOT` and `READONLY` replies in a real cluster.
 
 use quoris_resp::Reply;
 use quoris_tests::cluster::Cluster;
@@ -7,21 +7,21 @@ use quoris_tests::wire::{Wire, ask, text};
 
 use super::CLUSTER;
 
-/// Keys whose slots everybody knows.
+/// Keys with their hash slots.
 const FOO: (&str, u16) = ("foo", 12182);
 const BAR: (&str, u16) = ("bar", 5061);
 const HELLO: (&str, u16) = ("hello", 866);
 
 fn wire(cluster: &Cluster, node: usize) -> Wire {
-    Wire::connect(cluster.nodes[node].address()).expect("it listens")
+    Wire::connect(cluster.nodes[node].address()).expect("connect")
 }
 
-/// The bytes that a node answers to an inline request.
+/// Sends an inline request and returns the raw reply.
 fn raw(cluster: &Cluster, node: usize, request: &str) -> String {
     let mut wire = wire(cluster, node);
-    wire.send(format!("{request}\r\nQUIT\r\n").as_bytes()).expect("it reads");
-    let received = wire.read_to_end().expect("it answers");
-    let received = String::from_utf8(received).expect("it is text");
+    wire.send(format!("{request}\r\nQUIT\r\n").as_bytes()).expect("send");
+    let received = wire.read_to_end().expect("a reply");
+    let received = String::from_utf8(received).expect("valid UTF-8");
     received.strip_suffix("+OK\r\n").expect("it says goodbye").to_owned()
 }
 
@@ -71,20 +71,20 @@ fn a_follower_answers_reads_when_it_is_told_that_they_may_lag() {
         assert_eq!(followers.len(), 2);
         for follower in followers {
             let mut wire = wire(cluster, follower);
-            assert_eq!(text(&wire.call(&["READONLY"]).expect("it answers")), "OK");
+            assert_eq!(text(&wire.call(&["READONLY"]).expect("a reply")), "OK");
             wait::until("the follower has the write", || {
-                (text(&wire.call(&["GET", key]).expect("it answers")) == "read").then_some(())
+                (text(&wire.call(&["GET", key]).expect("a reply")) == "read").then_some(())
             });
             let to_leader = moved(cluster, slot, leader);
             let error = |reply: Reply| format!("-{}\r\n", text(&reply));
-            assert_eq!(error(wire.call(&["SET", key, "x"]).expect("it answers")), to_leader);
-            assert_eq!(text(&wire.call(&["READWRITE"]).expect("it answers")), "OK");
-            assert_eq!(error(wire.call(&["GET", key]).expect("it answers")), to_leader);
+            assert_eq!(error(wire.call(&["SET", key, "x"]).expect("a reply")), to_leader);
+            assert_eq!(text(&wire.call(&["READWRITE"]).expect("a reply")), "OK");
+            assert_eq!(error(wire.call(&["GET", key]).expect("a reply")), to_leader);
         }
         for stranger in (0..9).filter(|node| !cluster.members_of(key).contains(node)) {
             let mut wire = wire(cluster, stranger);
-            wire.call(&["READONLY"]).expect("it answers");
-            let reply = wire.call(&["GET", key]).expect("it answers");
+            wire.call(&["READONLY"]).expect("a reply");
+            let reply = wire.call(&["GET", key]).expect("a reply");
             assert!(text(&reply).starts_with(&format!("MOVED {slot} ")), "{reply:?}");
         }
     });

@@ -77,15 +77,15 @@ fn a_leaving_node_that_does_not_answer_is_not_taken_for_dead() {
 
     // In a shard of two, the leaving node is needed until the very end.
     let leaving = &cluster.nodes[(leader + 2) % 3];
-    let (leaving_id, pid) = (id(leaving), leaving.pid().expect("it runs").to_string());
+    let (leaving_id, pid) = (id(leaving), leaving.pid().expect("a running process").to_string());
     let forget = format!("CLUSTER FORGET {leaving_id}");
     assert_eq!(say(cluster.nodes[leader].address(), &forget), "OK");
-    assert!(Command::new("kill").args(["-STOP", &pid]).status().expect("it runs").success());
+    assert!(Command::new("kill").args(["-STOP", &pid]).status().expect("a running process").success());
     let ended = cli(&["remove-node", "--yes", "--timeout", "1", "--node", &seed, &leaving_id]);
     if ended.code == Some(0) {
         assert_eq!(say(cluster.nodes[leader].address(), "SET key value"), "OK", "{ended:#?}");
     } else {
-        assert!(ended.stderr.contains("has to keep running"), "{ended:#?}");
+        assert!(ended.stderr.contains("keep it running"), "{ended:#?}");
     }
 }
 
@@ -103,7 +103,7 @@ impl Interrupter {
     fn run(&mut self, words: &[&str]) {
         let words = [words, &["--yes"]].concat();
         for _ in 0..3 {
-            // Most changes are made in the first moments, so short delays are favoured.
+            // Most changes are made in the first moments, so short delays are favored.
             let scale = 16 << self.below(7);
             let delay = Duration::from_millis(self.below(scale));
             println!("{words:?} is killed after {delay:?}");
@@ -111,8 +111,8 @@ impl Interrupter {
             command.args(&words).stdout(Stdio::null()).stderr(Stdio::null());
             let mut child = command.spawn().expect("cluster-cli was built");
             std::thread::sleep(delay);
-            child.kill().expect("it is our child");
-            child.wait().expect("it is our child");
+            child.kill().expect("a child process");
+            child.wait().expect("a child process");
         }
         cli(&words).success();
         cli(&words).success();

@@ -1,4 +1,5 @@
-//! Directives that decide what a command does are the shard's, whatever its nodes' files say.
+//! Directives that affect command behavior are replicated per shard and override the nodes' own
+//! configuration.
 
 use std::net::SocketAddr;
 
@@ -16,7 +17,7 @@ fn setting(node: SocketAddr) -> Option<String> {
     Some(text(&reply.as_slice()?[1]))
 }
 
-/// What a follower says of a key.
+/// Returns `OBJECT ENCODING` of a key from any replica.
 fn encoding(node: SocketAddr, key: &str) -> Option<String> {
     let mut wire = Wire::connect(node).ok()?;
     wire.call(&["READONLY"]).ok()?;
@@ -38,8 +39,8 @@ fn replicas_with_different_files_are_one_shard() {
     let nodes = ["1", "2", "3"].iter().map(start).collect();
     let cluster = Cluster::form(1, nodes);
     let leader = cluster.leaders()[0];
-    // Each had its own wish granted while it was alone; the cluster's shard is a new one, and its
-    // first leader's file decides.
+    // Each node used its own value while standalone. The new shard takes the value of its first
+    // leader.
     let entries = leader + 1;
     for address in cluster.addresses() {
         wait::until("the node says what holds for the shard", || {
@@ -50,26 +51,26 @@ fn replicas_with_different_files_are_one_shard() {
     for fields in 1..=4 {
         let field = |field: usize| format!(" f{field} v");
         let words: String = (0..fields).map(field).collect();
-        let reply = ask(address, &format!("HSET hash:{fields}{words}")).expect("it answers");
+        let reply = ask(address, &format!("HSET hash:{fields}{words}")).expect("a reply");
         assert_eq!(reply, Reply::Integer(fields as i64));
         let expected = if fields <= entries { "listpack" } else { "hashtable" };
         agree_on(&cluster, &format!("hash:{fields}"), expected);
     }
 
     let follower = cluster.addresses()[(leader + 1) % 3];
-    let refused = ask(follower, &format!("CONFIG SET {NAME} 9")).expect("it answers");
+    let refused = ask(follower, &format!("CONFIG SET {NAME} 9")).expect("a reply");
     let refusal = refused.as_error().expect("it is refused").to_owned();
     assert!(refusal.ends_with(&format!("set it on its leader, {address}")), "{refusal}");
-    assert_eq!(text(&ask(address, &format!("CONFIG SET {NAME} 9")).expect("it answers")), "OK");
+    assert_eq!(text(&ask(address, &format!("CONFIG SET {NAME} 9")).expect("a reply")), "OK");
     for address in cluster.addresses() {
-        wait::until("the node has heard of it", || (setting(address)? == "9").then_some(()));
+        wait::until("the node has the new value", || (setting(address)? == "9").then_some(()));
     }
-    ask(address, "HSET later a 1 b 2 c 3 d 4 e 5").expect("it answers");
+    ask(address, "HSET later a 1 b 2 c 3 d 4 e 5").expect("a reply");
     agree_on(&cluster, "later", "listpack");
 }
 
 fn value(node: SocketAddr, name: &str) -> String {
-    let reply = ask(node, &format!("CONFIG GET {name}")).expect("it answers");
+    let reply = ask(node, &format!("CONFIG GET {name}")).expect("a reply");
     text(&reply.as_slice().expect("a name and a value")[1])
 }
 
@@ -87,7 +88,7 @@ fn the_tool_changes_a_directive_on_all_nodes_or_on_none() {
     }
     let refused = config(&["set", "--yes", "slowlog-max-len", "5", "dbfilename", "other.rdb"]);
     assert_eq!(refused.code, Some(4), "{}", refused.stderr);
-    assert!(refused.stderr.contains("all nodes have what they had before"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("the change was rolled back on all nodes"), "{}", refused.stderr);
     for node in cluster.addresses() {
         assert_eq!(value(node, "slowlog-max-len"), "9");
         assert_eq!(value(node, "dbfilename"), "dump.rdb");
@@ -95,9 +96,9 @@ fn the_tool_changes_a_directive_on_all_nodes_or_on_none() {
     let misspelt = config(&["set", "--yes", "slowlog-max-length", "5"]);
     assert!(misspelt.stderr.contains("did you mean 'slowlog-max-len'"), "{}", misspelt.stderr);
     let own = config(&["set", "--yes", "port", "5"]);
-    assert!(own.stderr.contains("port is each node's own"), "{}", own.stderr);
+    assert!(own.stderr.contains("port is a per-node directive"), "{}", own.stderr);
 
-    ask(cluster.addresses()[1], "CONFIG SET slowlog-max-len 8").expect("it answers");
+    ask(cluster.addresses()[1], "CONFIG SET slowlog-max-len 8").expect("a reply");
     let seen = config(&["get", "slowlog-max-len", NAME]).success();
     let line =
         |parts: &[&str]| seen.lines().any(|line| line.split_whitespace().eq(parts.iter().copied()));

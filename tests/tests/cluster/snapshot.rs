@@ -1,6 +1,5 @@
-//! A follower that was away for longer than the log reaches back.
-//!
-//! Those who read from it go on where the snapshot has brought it.
+//! Snapshot transfer to a follower that lags behind the leader's oldest log entry, and its effect
+//! on clients that read from the follower.
 
 use std::fs;
 use std::ops::Range;
@@ -24,8 +23,8 @@ use super::writer::connect;
 
 pub static FORGETFUL: Shared = Shared::new(forgetful);
 
-/// Its nodes soon forget what they have logged. `CRASH_APPENDFSYNC=no` is for long runs of what else
-/// uses it.
+/// Starts a shard that snapshots and purges its log early. `CRASH_APPENDFSYNC=no` is for long runs
+/// of the crash tests, which share it.
 fn forgetful() -> Cluster {
     let appendfsync = std::env::var("CRASH_APPENDFSYNC").unwrap_or_else(|_| "always".into());
     let limits = [
@@ -38,11 +37,11 @@ fn forgetful() -> Cluster {
     Cluster::start(1, 3, &[&limits[..], &["--cluster-node-timeout", "2000"]].concat())
 }
 
-/// The number in front of a file's name: the index of a segment's first record, or a snapshot's.
-/// Files of purged segments that wait to be used again do not count.
+/// Returns the log indexes in the file names: a segment's first record, or a snapshot's last.
+/// Ignores spare files awaiting reuse.
 fn indexes(directory: &Path) -> Vec<u64> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
-    let names = entries.map(|entry| entry.expect("it can be read").file_name());
+    let names = entries.map(|entry| entry.expect("read file").file_name());
     let digits = |name: String| {
         let (stem, extension) = name.split_once('.')?;
         (extension != "spare").then(|| stem.split('-').next()?.parse().ok())?
@@ -59,10 +58,11 @@ fn oldest_record(node: &Node) -> u64 {
 }
 
 fn get(wire: &mut Wire, key: &str) -> String {
-    text(&wire.call(&["GET", key]).expect("it answers"))
+    text(&wire.call(&["GET", key]).expect("a reply"))
 }
 
-/// Writes keys until the log of a node begins behind what was seen. How many there are then.
+/// Writes keys until the log of `node` starts well after `last_seen`. Returns the number of keys
+/// written.
 fn write_past(connection: &mut ClusterConnection, node: &Node, last_seen: u64) -> u64 {
     let mut written = 0;
     wait::until("the log no longer reaches back to what the follower has", || {
@@ -76,7 +76,7 @@ fn write_past(connection: &mut ClusterConnection, node: &Node, last_seen: u64) -
 fn write(connection: &mut ClusterConnection, numbers: Range<u64>) {
     let value = value();
     for number in numbers {
-        // On a busy machine, leadership may change hands meanwhile.
+        // Retry, because a loaded machine can trigger an election.
         wait::until("the write is acknowledged", || {
             let reply: RedisResult<()> = connection.set(format!("key:{number}"), &value);
             reply.ok()
@@ -88,21 +88,21 @@ fn value() -> String {
     "v".repeat(20_000)
 }
 
-/// Writes enough for every node to have taken some.
+/// Writes enough data for every node to take snapshots.
 pub fn make_snapshots(cluster: &Cluster) {
     write(&mut connect(cluster), 0..300);
 }
 
-/// Stops a node in the middle of whatever it does, or lets it go on.
+/// Sends a signal such as `-STOP` or `-CONT` to the node.
 fn signal(node: &Node, name: &str) {
-    let id = node.pid().expect("it runs").to_string();
+    let id = node.pid().expect("a running process").to_string();
     let status = Command::new("kill").args([name, &id]).status().expect("there is a kill");
     assert!(status.success(), "{status}");
 }
 
-/// Waits for a reply, and tells what keeps it.
+/// Waits for the reply to a blocked `XREAD` and returns its entry IDs.
 fn told(wire: &mut Wire) -> Vec<String> {
-    ids(&wire.reply().expect("who waits on a follower is served"))
+    ids(&wire.reply().expect("the blocked reader is served"))
 }
 
 #[test]
@@ -112,9 +112,9 @@ fn those_who_read_from_a_follower_are_served_by_a_snapshot() {
         let follower = &cluster.nodes[(leader + 1) % 3];
         let (mut connection, leader) = (connect(cluster), &cluster.nodes[leader]);
         for line in ["DEL s t r", "XADD s 1-1 f v", "XADD t 1-1 f v", "XADD r 1-1 f v"] {
-            ask(leader.address(), line).expect("it is written");
+            ask(leader.address(), line).expect("write succeeds");
         }
-        let mut plain = Wire::connect(follower.address()).expect("it listens");
+        let mut plain = Wire::connect(follower.address()).expect("connect");
         call(&mut plain, "READONLY");
         wait::until("the follower has them", || {
             (call(&mut plain, "XLEN r") == Reply::Integer(1)).then_some(())
@@ -127,10 +127,10 @@ fn those_who_read_from_a_follower_are_served_by_a_snapshot() {
 
         signal(follower, "-STOP");
         let last_seen = newest_record(follower);
-        // The first entries that it misses lie in its socket already.
+        // The first missed entries still reach the follower's socket buffer.
         write(&mut connection, 0..100);
         for line in ["XADD s 2-1 f v", "DEL r"] {
-            ask(leader.address(), line).expect("it is written");
+            ask(leader.address(), line).expect("write succeeds");
         }
         write_past(&mut connection, leader, last_seen);
         signal(follower, "-CONT");
@@ -141,17 +141,17 @@ fn those_who_read_from_a_follower_are_served_by_a_snapshot() {
         assert_eq!(ids(&read), ["1-1", "2-1"]);
         let snapshots = indexes(&follower.data().join("snapshots"));
         assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
-        // Those whom it had nothing for go on waiting, and are served by what comes next.
+        // Readers that the snapshot did not satisfy stay blocked until later writes.
         for line in ["XADD t 2-1 f v", "XADD r 9-1 f v"] {
-            ask(leader.address(), line).expect("it is written");
+            ask(leader.address(), line).expect("write succeeds");
         }
         assert_eq!(told(&mut later), ["2-1"]);
         assert_eq!(told(&mut replaced), ["9-1"]);
     });
 }
 
-/// Writes so many megabytes to a few keys, each in one go, and fails if the leader's log comes near
-/// that size.
+/// Overwrites a few keys with `megabytes` of data in total, and asserts that the leader's log stays
+/// below half that size.
 fn write_without_growth(cluster: &Cluster, leader: &Node, megabytes: u64) {
     let (mut connection, value) = (connect(cluster), value());
     let aof = leader.data().join("aof");
@@ -164,13 +164,13 @@ fn write_without_growth(cluster: &Cluster, leader: &Node, megabytes: u64) {
             let reply: RedisResult<()> = megabyte.query(&mut connection);
             reply.ok()
         });
-        let files = fs::read_dir(&aof).expect("it is there").filter_map(Result::ok);
+        let files = fs::read_dir(&aof).expect("it exists").filter_map(Result::ok);
         let bytes: u64 = files.filter_map(|it| Some(it.metadata().ok()?.len())).sum();
         assert!(bytes < megabytes << 19, "{bytes} bytes after {written} MB");
     }
 }
 
-/// A node that is stopped nearly all the time, but not for so long that others give it up.
+/// Keeps a node suspended most of the time, in intervals shorter than the node timeout.
 struct Slowed<'a> {
     node: &'a Node,
     is_over: AtomicBool,
@@ -189,7 +189,7 @@ impl Slowed<'_> {
 
 #[test]
 fn a_follower_that_stands_still_or_is_slow_does_not_fill_the_leaders_disk() {
-    // One of its own: the more there is in a shard, the longer its log may be.
+    // Use a fresh cluster, because the log limit grows with the size of the data set.
     let cluster = &forgetful();
     let leader = cluster.leaders()[0];
     let follower = &cluster.nodes[(leader + 1) % 3];
@@ -197,10 +197,10 @@ fn a_follower_that_stands_still_or_is_slow_does_not_fill_the_leaders_disk() {
     write_without_growth(cluster, &cluster.nodes[leader], 60);
     signal(follower, "-CONT");
     let follows = |key: &str| {
-        let mut wire = Wire::connect(follower.address()).expect("it listens");
-        wire.call(&["READONLY"]).expect("it answers");
+        let mut wire = Wire::connect(follower.address()).expect("connect");
+        wire.call(&["READONLY"]).expect("a reply");
         let leader = cluster.nodes[cluster.leaders()[0]].address();
-        assert_eq!(text(&ask(leader, &format!("SET {key} 1")).expect("it answers")), "OK");
+        assert_eq!(text(&ask(leader, &format!("SET {key} 1")).expect("a reply")), "OK");
         wait::until("the follower is back", || (get(&mut wire, key) == "1").then_some(()));
     };
     follows("stopped");
@@ -226,15 +226,15 @@ fn away_for_too_long(cluster: &mut Cluster) {
     let leader = cluster.leaders()[0];
     let away = (leader + 1) % 3;
     let mut connection = connect(cluster);
-    let _: () = connection.set("before", 1).expect("it is written");
+    let _: () = connection.set("before", 1).expect("write succeeds");
     cluster.nodes[away].kill();
     let last_seen = newest_record(&cluster.nodes[away]);
     let written = write_past(&mut connection, &cluster.nodes[leader], last_seen);
     let value = value();
 
     cluster.nodes[away].restart();
-    let mut wire = Wire::connect(cluster.nodes[away].address()).expect("it listens");
-    wire.call(&["READONLY"]).expect("it answers");
+    let mut wire = Wire::connect(cluster.nodes[away].address()).expect("connect");
+    wire.call(&["READONLY"]).expect("a reply");
     let last = format!("key:{}", written - 1);
     wait::until("the follower has everything", || (get(&mut wire, &last) == value).then_some(()));
     assert_eq!(get(&mut wire, "before"), "1");
@@ -244,11 +244,11 @@ fn away_for_too_long(cluster: &mut Cluster) {
     let snapshots = indexes(&cluster.nodes[away].data().join("snapshots"));
     assert!(snapshots.iter().any(|index| *index > last_seen), "{snapshots:?}, {last_seen}");
 
-    // What it received is also what it starts from.
+    // The received snapshot is also used after a restart.
     cluster.nodes[away].kill();
     cluster.nodes[away].restart();
-    let mut wire = Wire::connect(cluster.nodes[away].address()).expect("it listens");
-    wire.call(&["READONLY"]).expect("it answers");
+    let mut wire = Wire::connect(cluster.nodes[away].address()).expect("connect");
+    wire.call(&["READONLY"]).expect("a reply");
     wait::until("it still has everything", || (get(&mut wire, &last) == value).then_some(()));
     assert_eq!(get(&mut wire, "key:0"), value);
 }

@@ -1,4 +1,4 @@
-//! What a collector of OpenTelemetry is told.
+//! OTLP export of traces, metrics and logs.
 
 use std::collections::BTreeSet;
 
@@ -26,11 +26,11 @@ fn a_collector_gets_traces_metrics_and_logs() {
     let arguments = ["--otlp-endpoint", &endpoint, "--cluster-node-timeout", "2000"];
     let cluster = Cluster::start(1, 3, &arguments);
     let leader = cluster.leaders()[0];
-    let mut client = Wire::connect(cluster.addresses()[leader]).expect("it listens");
-    let mut say = |words: &[&str]| text(&client.call(words).expect("it answers"));
+    let mut client = Wire::connect(cluster.addresses()[leader]).expect("connect");
+    let mut say = |words: &[&str]| text(&client.call(words).expect("a reply"));
 
     let refused = say(&["CLIENT", "SETINFO", "TRACEPARENT", "00-abc"]);
-    assert!(refused.starts_with("ERR traceparent has to be"), "{refused}");
+    assert!(refused.starts_with("ERR traceparent must have"), "{refused}");
     let parent = format!("00-{TRACE}-{SPAN}-01");
     assert_eq!(say(&["CLIENT", "SETINFO", "TRACEPARENT", &parent]), "OK");
     assert_eq!(say(&["SET", "key", "value"]), "OK");
@@ -43,15 +43,15 @@ fn a_collector_gets_traces_metrics_and_logs() {
         spans.into_iter().filter(|span| span["traceId"] == TRACE).collect::<Vec<_>>()
     };
     let find = |name: &str| ours().into_iter().find(|span| span["name"] == name);
-    let set = wait::until("the write is told of", || find("SET"));
-    let get = wait::until("the read is told of", || find("GET"));
+    let set = wait::until("the write is traced", || find("SET"));
+    let get = wait::until("the read is traced", || find("GET"));
     assert_eq!(set["parentSpanId"], SPAN);
     assert_eq!(get["parentSpanId"], SPAN);
     let spans = ours();
     let steps = spans.iter().filter(|span| span["parentSpanId"] == set["spanId"]);
     let steps: Vec<_> = steps.collect();
     let names: BTreeSet<_> = steps.iter().filter_map(|span| span["name"].as_str()).collect();
-    // Two followers are a majority, too.
+    // The two followers form a quorum, so the leader's own sync span may be missing.
     let names: Vec<_> = names.into_iter().filter(|name| *name != "sync").collect();
     assert_eq!(names, ["apply", "follow", "gather", "write"]);
     for step in steps {

@@ -1,4 +1,4 @@
-//! One set of users: changed on any node, in force on all.
+//! ACL users are cluster-wide: a change on any node applies to all.
 
 use std::net::SocketAddr;
 
@@ -8,24 +8,24 @@ use quoris_tests::program::{self, Program};
 use quoris_tests::wait;
 use quoris_tests::wire::{Wire, ask, text};
 
-/// Three shards of one node each: whatever holds on all nodes holds in all shards.
+/// Starts three single-node shards, so that every node is in a different shard.
 fn cluster() -> Cluster {
     Cluster::start(3, 1, &["--cluster-node-timeout", "2000"])
 }
 
 fn login(node: SocketAddr, user: &str, password: &str) -> (Wire, String) {
-    let mut wire = Wire::connect(node).expect("it listens");
-    let said = text(&wire.call(&["AUTH", user, password]).expect("it answers"));
+    let mut wire = Wire::connect(node).expect("connect");
+    let said = text(&wire.call(&["AUTH", user, password]).expect("a reply"));
     (wire, said)
 }
 
 fn say(wire: &mut Wire, line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
-    text(&wire.call(&words).expect("it answers"))
+    text(&wire.call(&words).expect("a reply"))
 }
 
 fn tell(node: SocketAddr, line: &str) {
-    assert_eq!(text(&ask(node, line).expect("it answers")), "OK", "{line}");
+    assert_eq!(text(&ask(node, line).expect("a reply")), "OK", "{line}");
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn a_change_on_one_node_is_in_force_on_all() {
     let mut clients: Vec<Wire> = nodes
         .iter()
         .map(|node| {
-            // At once, without waiting for anything.
+            // The change is effective everywhere as soon as it is acknowledged.
             let (mut wire, said) = login(*node, "app", "secret");
             assert_eq!(said, "OK");
             assert_eq!(say(&mut wire, "ACL WHOAMI"), "app");
@@ -45,24 +45,24 @@ fn a_change_on_one_node_is_in_force_on_all() {
         })
         .collect();
 
-    // Connected clients are held to new rules with their next command.
+    // New rules apply to the next command of existing connections.
     tell(nodes[1], "ACL SETUSER app +dbsize -ping");
     for client in &mut clients {
         assert_eq!(say(client, "DBSIZE"), "0");
         assert!(say(client, "PING").starts_with("NOPERM "));
     }
-    let listed = nodes.iter().map(|node| ask(*node, "ACL LIST").expect("it answers"));
+    let listed = nodes.iter().map(|node| ask(*node, "ACL LIST").expect("a reply"));
     let listed: Vec<_> = listed.collect();
     assert!(listed.iter().all(|users| *users == listed[0]), "{listed:?}");
 
-    // One who has subscribed to what it may not hear any more goes.
+    // A subscriber that loses access to its channel is disconnected.
     say(&mut clients[2], "SUBSCRIBE news");
     tell(nodes[0], "ACL SETUSER app resetchannels");
     assert_eq!(clients[2].read_to_end().expect("it ends"), b"");
 
-    assert_eq!(text(&ask(nodes[2], "ACL DELUSER app nobody").expect("it answers")), "1");
+    assert_eq!(text(&ask(nodes[2], "ACL DELUSER app nobody").expect("a reply")), "1");
     for client in &mut clients[..2] {
-        assert_eq!(client.read_to_end().expect("it ends"), b"", "nobody is left who was removed");
+        assert_eq!(client.read_to_end().expect("it ends"), b"", "clients of a deleted user are disconnected");
     }
     for node in nodes {
         assert!(login(node, "app", "secret").1.starts_with("WRONGPASS "));
@@ -77,7 +77,7 @@ fn redis_py_is_a_user_with_limits() {
     command.arg("127.0.0.1").arg(nodes[0].port().to_string());
     let mut program = Program::start(command);
     assert_eq!(program.line(), "ready");
-    assert_eq!(text(&ask(nodes[1], "ACL DELUSER py").expect("it answers")), "1");
+    assert_eq!(text(&ask(nodes[1], "ACL DELUSER py").expect("a reply")), "1");
     program.tell("removed");
     program.succeeds();
 }
@@ -95,17 +95,17 @@ fn who_was_away_hears_of_it() {
     assert_eq!(say(&mut admin, "ACL SETUSER app resetpass >new"), "OK");
     assert_eq!(say(&mut admin, "ACL SETUSER other on nopass role=probe"), "OK");
     cluster.nodes[2].restart();
-    wait::until("the node has heard of the change", || {
+    wait::until("the node has the change", || {
         (login(nodes[2], "app", "new").1 == "OK").then_some(())
     });
     assert!(login(nodes[2], "app", "old").1.starts_with("WRONGPASS "));
     assert_eq!(login(nodes[2], "other", "").1, "OK");
 
-    // All of them forget nothing.
+    // The users survive a restart of all nodes.
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes.iter_mut().for_each(Node::restart);
     for node in nodes {
-        assert!(text(&ask(node, "PING").expect("it answers")).starts_with("NOAUTH "));
+        assert!(text(&ask(node, "PING").expect("a reply")).starts_with("NOAUTH "));
         assert_eq!(login(node, "app", "new").1, "OK");
         assert_eq!(say(&mut login(node, "other", "").0, "PING"), "PONG");
         assert!(login(node, "app", "old").1.starts_with("WRONGPASS "));

@@ -1,11 +1,11 @@
-//! What all nodes of a shard know once is known for good.
+//! An engine version that all nodes have supported stays enabled while a node is down.
 
 use quoris_tests::cluster::Cluster;
 use quoris_tests::tool::cli;
 use quoris_tests::wait;
 use quoris_tests::wire::{ask, text};
 
-/// Has the leader do what it only asks of replicas that are known to be able to.
+/// Sends `CLUSTER VERIFY`, which the leader accepts only if it knows that all replicas support it.
 fn verify(cluster: &Cluster) -> Option<String> {
     let leader = &cluster.nodes[*cluster.leaders().first()?];
     Some(text(&ask(leader.address(), "CLUSTER VERIFY").ok()?))
@@ -14,10 +14,10 @@ fn verify(cluster: &Cluster) -> Option<String> {
 #[test]
 fn a_leader_knows_after_a_restart_what_an_absent_node_knew() {
     let mut cluster = Cluster::start(1, 3, &["--cluster-node-timeout", "2000"]);
-    wait::until("all have said what they know", || verify(&cluster).filter(|reply| reply == "OK"));
-    // From now on, entries ask for it.
+    wait::until("all versions are known", || verify(&cluster).filter(|reply| reply == "OK"));
+    // This write records the engine version in the log.
     let leader = cluster.nodes[cluster.leaders()[0]].address();
-    assert_eq!(text(&ask(leader, "SET key 1").expect("it answers")), "OK");
+    assert_eq!(text(&ask(leader, "SET key 1").expect("a reply")), "OK");
     for node in &mut cluster.nodes {
         node.kill();
     }

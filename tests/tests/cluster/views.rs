@@ -1,4 +1,4 @@
-//! What nodes tell about the cluster, as clients and operators read it.
+//! Topology views: `CLUSTER SLOTS`, `NODES`, `SHARDS`, `INFO` and `cluster-cli status`.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::CLUSTER;
 
 fn answer(cluster: &Cluster, node: usize, command: &str) -> Reply {
-    ask(cluster.nodes[node].address(), command).expect("it answers")
+    ask(cluster.nodes[node].address(), command).expect("a reply")
 }
 
 fn elements(reply: &Reply) -> &[Reply] {
@@ -22,7 +22,7 @@ fn number(reply: &Reply) -> i64 {
     reply.as_integer().unwrap_or_else(|| panic!("{reply:?} is no number"))
 }
 
-/// `CLUSTER SLOTS`: first and last slot, then the ports, the leader's first.
+/// Parses `CLUSTER SLOTS` into the first slot, last slot and ports of each range, leader first.
 fn slots(cluster: &Cluster, node: usize) -> Vec<(i64, i64, Vec<i64>)> {
     let reply = answer(cluster, node, "CLUSTER SLOTS");
     let range = |entry: &Reply| {
@@ -89,7 +89,7 @@ fn cluster_nodes_has_a_line_per_node() {
     });
 }
 
-/// The value of a field in a flat list of names and values.
+/// Looks up a field in a flat array of names and values.
 fn field<'a>(reply: &'a Reply, name: &str) -> &'a Reply {
     let pair = elements(reply).chunks(2).find(|pair| text(&pair[0]) == name);
     &pair.unwrap_or_else(|| panic!("no {name} in {reply:?}"))[1]

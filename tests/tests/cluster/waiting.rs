@@ -1,4 +1,4 @@
-//! Clients that wait for entries of a stream when their leader goes.
+//! Blocked clients across leadership transfers and leader crashes.
 
 use std::net::SocketAddr;
 
@@ -18,7 +18,7 @@ pub fn block(address: SocketAddr, before: &[&str], line: &str) -> Wire {
     for line in before {
         assert_eq!(text(&call(&mut wire, line)), "OK");
     }
-    let blocked = blocked_clients(address).expect("it answers") + 1;
+    let blocked = blocked_clients(address).expect("a reply") + 1;
     wire.send(format!("{line}\r\n").as_bytes()).expect("the node reads");
     wait::until("the client is blocked", || {
         (blocked_clients(address) == Some(blocked)).then_some(())
@@ -36,7 +36,7 @@ pub fn call(wire: &mut Wire, line: &str) -> Reply {
     wire.call(&words).expect("the node answers")
 }
 
-/// The ids in the reply to a read of one stream.
+/// Returns the entry IDs in the reply to a read of one stream.
 pub fn ids(reply: &Reply) -> Vec<String> {
     let streams = reply.as_slice().unwrap_or_else(|| panic!("there is something: {reply:?}"));
     let entries = streams[0].as_slice().and_then(|pair| pair[1].as_slice());
@@ -63,13 +63,13 @@ fn those_who_wait_are_told_when_leadership_moves() {
         let new = cluster.followers_of(&format!("none:{{{key}}}"))[0];
         cli(&["failover", "--yes", &cluster.nodes[new].address().to_string()]).success();
         for mut wire in waiting {
-            let told = text(&wire.reply().expect("it is told"));
+            let told = text(&wire.reply().expect("a reply"));
             assert!(told.starts_with("UNBLOCKED ") || told.starts_with("MOVED "), "{told}");
         }
         let address = leader(cluster, key);
         let mut consumer = block(address, &[], &lines[1]);
         ask(address, &format!("XADD {key} 1-1 f v")).expect("it is added");
-        assert_eq!(ids(&consumer.reply().expect("it is served")), ["1-1"]);
+        assert_eq!(ids(&consumer.reply().expect("a reply")), ["1-1"]);
     });
 }
 
@@ -84,7 +84,7 @@ fn an_entry_is_delivered_once_though_leaders_die() {
             let key_of_shard = format!("none:{{{key}}}");
             let dying = cluster.leader_of(&key_of_shard);
             let mut gone = block(cluster.nodes[dying].address(), &[], &line);
-            // Whoever reads from a follower goes on waiting, even if that comes to lead.
+            // A reader on a follower stays blocked, even if that follower becomes leader.
             let follower = cluster.nodes[cluster.followers_of(&key_of_shard)[0]].address();
             let read = format!("XREAD BLOCK 0 STREAMS {key} $");
             let mut reader = block(follower, &["READONLY"], &read);
@@ -95,8 +95,8 @@ fn an_entry_is_delivered_once_though_leaders_die() {
             let mut consumer = block(address, &[], &line);
             let id = format!("{round}-1");
             ask(address, &format!("XADD {key} {id} f v")).expect("it is added");
-            assert_eq!(ids(&consumer.reply().expect("it is served")), [&*id]);
-            assert_eq!(ids(&reader.reply().expect("it is served")), [&*id]);
+            assert_eq!(ids(&consumer.reply().expect("a reply")), [&*id]);
+            assert_eq!(ids(&reader.reply().expect("a reply")), [&*id]);
             let pending = ask(address, &format!("XPENDING {key} g")).expect("it is counted");
             let count = pending.as_slice().and_then(|parts| parts[0].as_integer());
             assert_eq!(count, Some(round as i64), "{pending:?}");

@@ -45,7 +45,7 @@ fn the_directive_blocks_data_until_the_node_joins() {
         assert_eq!(say(address, command), NOT_JOINED, "{command}");
     }
     assert!(say(address, "CLUSTER INFO").contains("cluster_state:fail"));
-    let slots = ask(address, "CLUSTER SLOTS").expect("it answers");
+    let slots = ask(address, "CLUSTER SLOTS").expect("a reply");
     assert_eq!(slots.as_slice().map(<[_]>::len), Some(0));
 
     operate(&nodes, &["--replicas", "0"]);
@@ -91,8 +91,8 @@ fn a_claim_works_with_a_password_and_with_a_secret_file() {
         operate(&nodes, &["--replicas", "0", "--password", "word"]);
         wipe(&mut nodes[1]);
         nodes[1].restart();
-        let mut wire = Wire::connect(nodes[1].address()).expect("it listens");
-        wire.call(&["AUTH", "word"]).expect("it answers");
+        let mut wire = Wire::connect(nodes[1].address()).expect("connect");
+        wire.call(&["AUTH", "word"]).expect("a reply");
         wait::until("the node is claimed", || {
             (text(&wire.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
         });
@@ -104,8 +104,8 @@ fn a_claim_uses_the_current_password_and_does_not_reveal_it() {
     let start = || Node::start(&["--requirepass", "first-password"]);
     let mut nodes = [start(), start()];
     operate(&nodes, &["--replicas", "0", "--password", "first-password"]);
-    let mut admin = Wire::connect(nodes[0].address()).expect("it listens");
-    admin.call(&["AUTH", "first-password"]).expect("it answers");
+    let mut admin = Wire::connect(nodes[0].address()).expect("connect");
+    admin.call(&["AUTH", "first-password"]).expect("a reply");
     wait::until("the password is changed", || {
         let rules = ["ACL", "SETUSER", "default", "resetpass", ">second-password"];
         (text(&admin.call(&rules).ok()?) == "OK").then_some(())
@@ -125,8 +125,8 @@ fn a_claim_uses_the_current_password_and_does_not_reveal_it() {
 
     nodes[1].set_arguments(&["--requirepass", "second-password"]);
     nodes[1].restart();
-    let mut wire = Wire::connect(nodes[1].address()).expect("it listens");
-    wire.call(&["AUTH", "second-password"]).expect("it answers");
+    let mut wire = Wire::connect(nodes[1].address()).expect("connect");
+    wire.call(&["AUTH", "second-password"]).expect("a reply");
     wait::until("the node is claimed", || {
         (text(&wire.call(&["GET", "key"]).ok()?) == NOT_JOINED).then_some(())
     });
@@ -139,14 +139,14 @@ fn an_unauthenticated_peer_cannot_claim_a_node() {
     let node = &mut cluster.nodes[1];
     node.set_arguments(&["--requirepass", "other"]);
     node.restart();
-    let mut bus = TcpStream::connect(("127.0.0.1", node.bus_port())).expect("it listens");
-    bus.write_all(b"\x16\x03\x01garbage").expect("it is open");
+    let mut bus = TcpStream::connect(("127.0.0.1", node.bus_port())).expect("connect");
+    bus.write_all(b"\x16\x03\x01garbage").expect("an open connection");
     let claim = format!("CLUSTER CLAIM {}", "1".repeat(40));
     assert!(say(node.address(), &claim).starts_with("NOAUTH"));
     assert!(say(node.address(), &format!("{claim} {}", "0".repeat(64))).starts_with("NOAUTH"));
 
-    let mut wire = Wire::connect(node.address()).expect("it listens");
-    let mut call = |words: &[&str]| text(&wire.call(words).expect("it answers"));
+    let mut wire = Wire::connect(node.address()).expect("connect");
+    let mut call = |words: &[&str]| text(&wire.call(words).expect("a reply"));
     call(&["AUTH", "other"]);
     wait::until("the former peer has tried", || {
         let stats = call(&["INFO", "errorstats"]);

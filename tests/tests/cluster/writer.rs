@@ -1,4 +1,4 @@
-//! A steady writer on redis-rs that remembers exactly what was acknowledged.
+//! A background redis-rs writer that records exactly which writes were acknowledged.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,38 +12,38 @@ use quoris_tests::wait;
 use redis::cluster::{ClusterClient, ClusterConnection};
 use redis::{Commands as _, RedisResult};
 
-/// Enough for every shard to have some.
+/// Enough counters to reach every shard.
 const COUNTERS: usize = 24;
 
-/// What has been acknowledged.
+/// The acknowledged writes of a [`Writer`].
 #[derive(Clone, Debug, Default)]
 pub struct Written {
     prefix: String,
     keys: Vec<u64>,
     counters: Vec<u64>,
-    /// What redis-rs could not deal with by itself.
+    /// The errors that redis-rs returned after its own retries.
     errors: Vec<String>,
 }
 
-/// A writer in a thread of its own.
+/// A handle to the writer thread.
 pub struct Writer {
-    /// Rounds in which every write was acknowledged.
+    /// The number of rounds in which every write was acknowledged.
     rounds: Arc<AtomicU64>,
     stop: Arc<AtomicU64>,
     thread: JoinHandle<Written>,
 }
 
-/// Connects as redis-rs does by default.
+/// Connects a redis-rs cluster client to the running nodes.
 pub fn connect(cluster: &Cluster) -> ClusterConnection {
     let addresses = cluster.nodes.iter().filter(|node| node.pid().is_some());
     connect_to(&addresses.map(Node::address).collect::<Vec<_>>())
 }
 
-/// The same to a cluster of which these nodes are known.
+/// Connects a redis-rs cluster client to the given seed nodes.
 pub fn connect_to(addresses: &[SocketAddr]) -> ClusterConnection {
     let urls: Vec<String> = addresses.iter().map(|at| format!("redis://{at}")).collect();
     wait::until("redis-rs connects", || {
-        // By default it would wait for a dead node for minutes.
+        // The default retry policy would wait minutes for a dead node.
         let client = ClusterClient::builder(urls.clone()).retries(3).max_retry_wait(100);
         let client = client.response_timeout(Duration::from_secs(30));
         client.build().ok()?.get_connection().ok()
@@ -51,12 +51,12 @@ pub fn connect_to(addresses: &[SocketAddr]) -> ClusterConnection {
 }
 
 impl Writer {
-    /// Begins to write keys that start with `prefix`, and returns when the first round is done.
+    /// Starts writing keys with `prefix`, and returns after the first successful round.
     pub fn start(cluster: &Cluster, prefix: &str) -> Writer {
         Writer::start_at(cluster.addresses(), prefix)
     }
 
-    /// The same with a cluster of which these nodes are known.
+    /// Like [`Writer::start`], with explicit seed nodes.
     pub fn start_at(addresses: Vec<SocketAddr>, prefix: &str) -> Writer {
         let (rounds, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
         let shared = (Arc::clone(&rounds), Arc::clone(&stop));
@@ -68,7 +68,7 @@ impl Writer {
                 if written.round(&mut connection, &mut number) {
                     shared.0.fetch_add(1, Ordering::SeqCst);
                 } else {
-                    // It may not look for a new leader by itself.
+                    // Reconnect, because redis-rs may not discover the new leader by itself.
                     connection = connect_to(&addresses);
                 }
             }
@@ -79,7 +79,7 @@ impl Writer {
         writer
     }
 
-    /// Waits until so many more rounds have passed without an error.
+    /// Waits for `more` additional rounds without errors.
     pub fn wait_for_rounds(&self, more: u64) {
         let target = self.rounds.load(Ordering::SeqCst) + more;
         wait::until("all writes get through", || {
@@ -88,16 +88,17 @@ impl Writer {
         });
     }
 
-    /// Ends it after another round without an error.
+    /// Stops the writer after at least one more complete round without errors.
     pub fn finish(self) -> Written {
         self.stop.store(self.rounds.load(Ordering::SeqCst) + 2, Ordering::SeqCst);
         wait::until("the writer has finished", || self.thread.is_finished().then_some(()));
-        self.thread.join().expect("it does not panic")
+        self.thread.join().expect("no panic")
     }
 }
 
 impl Written {
-    /// One write to each counter, and as many new keys; true if all were acknowledged.
+    /// Increments every counter and sets as many new keys. Returns whether all writes were
+    /// acknowledged.
     fn round(&mut self, connection: &mut ClusterConnection, number: &mut u64) -> bool {
         for counter in 0..COUNTERS {
             *number += 1;
@@ -128,31 +129,31 @@ impl Written {
         format!("{}:counter:{number}", self.prefix)
     }
 
-    /// How many writes were acknowledged.
+    /// Returns the number of acknowledged writes.
     pub fn count(&self) -> u64 {
         self.keys.len() as u64 + self.counters.iter().sum::<u64>()
     }
 
-    /// Fails if a single command has.
+    /// Asserts that no write failed.
     pub fn saw_no_error(&self) -> &Written {
         assert_eq!(self.errors, Vec::<String>::new(), "of {} writes", self.count());
         self
     }
 
-    /// Fails if anything is missing.
+    /// Asserts that every acknowledged write is present.
     pub fn is_all_there(&self, cluster: &Cluster) {
         self.is_all_there_by(connect(cluster));
     }
 
-    /// The same with a connection that there is already.
+    /// Like [`Self::assert_present`], on an existing connection.
     pub fn is_all_there_by(&self, mut connection: ClusterConnection) {
         for number in &self.keys {
             let key = self.key(*number);
-            let found: Option<String> = connection.get(&key).expect("the cluster is whole");
+            let found: Option<String> = connection.get(&key).expect("a healthy cluster");
             assert_eq!(found, Some(format!("{key} is here")));
         }
         for (number, acknowledged) in self.counters.iter().enumerate() {
-            let found: u64 = connection.get(self.counter(number)).expect("the cluster is whole");
+            let found: u64 = connection.get(self.counter(number)).expect("a healthy cluster");
             assert!(found >= *acknowledged, "counter {number}: {found} of {acknowledged}");
         }
     }

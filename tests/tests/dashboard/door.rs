@@ -1,4 +1,5 @@
-//! Whoever has logged in can do what this user can do as a client, and nobody else anything.
+//! Access control of the dashboard API: a session has exactly its user's permissions, and requests
+//! without one are rejected.
 
 use std::net::TcpListener;
 
@@ -9,13 +10,13 @@ use quoris_tests::ports::free_port;
 use quoris_tests::wire::ask;
 use serde_json::{Value, json};
 
-/// A node with a dashboard.
+/// Starts a node and returns it with its admin port.
 fn node() -> (Node, u16) {
     let admin = free_port();
     (Node::start(&["--admin-port", &admin.to_string()]), admin)
 }
 
-/// Logs in, and returns the line of the head that says so.
+/// Logs in and returns the session header line.
 fn login(admin: u16, credentials: &Value) -> String {
     let (status, told) = http::ask(admin, "login", "", credentials);
     assert_eq!(status, 200, "{told}");
@@ -32,7 +33,7 @@ fn run(admin: u16, session: &str, request: &Value) -> Value {
 fn commands_run_as_the_user_who_has_logged_in() {
     let (node, admin) = node();
     for line in ["ACL SETUSER ann on >secret ~* +get +ping", "CONFIG SET requirepass word"] {
-        ask(node.address(), line).expect("it answers");
+        ask(node.address(), line).expect("a reply");
     }
     for wrong in [json!({}), json!({"user": "ann", "password": "word"}), json!({"password": ""})] {
         let (status, told) = http::ask(admin, "login", "", &wrong);
@@ -47,10 +48,10 @@ fn commands_run_as_the_user_who_has_logged_in() {
     let denied = "NOPERM User ann has no permissions to run the 'set' command";
     assert_eq!(told[0]["replies"], json!([{"status": "PONG"}, {"error": denied}, null]));
 
-    // A new password ends what the old one has begun.
-    let mut admins = quoris_tests::wire::Wire::connect(node.address()).expect("it listens");
-    admins.call(&["AUTH", "word"]).expect("it answers");
-    admins.call(&["ACL", "SETUSER", "ann", "resetpass", ">other"]).expect("it answers");
+    // Changing the password invalidates the session.
+    let mut admins = quoris_tests::wire::Wire::connect(node.address()).expect("connect");
+    admins.call(&["AUTH", "word"]).expect("a reply");
+    admins.call(&["ACL", "SETUSER", "ann", "resetpass", ">other"]).expect("a reply");
     let (status, _) = http::ask(admin, "run", &session, &commands);
     assert_eq!(status, 401);
     let session = login(admin, &json!({"user": "ann", "password": "other"}));
@@ -66,7 +67,7 @@ fn pages_of_other_sites_get_nothing() {
     for head in [
         "Origin: http://evil.example\r\n",
         "Sec-Fetch-Site: cross-site\r\n",
-        // A name of theirs that leads here, where no password protects.
+        // DNS rebinding against a node without a password.
         "Host: evil.example\r\nOrigin: http://evil.example\r\nSec-Fetch-Site: same-origin\r\n",
     ] {
         assert_eq!(status(head, &nobody), 403, "{head}");
@@ -78,8 +79,8 @@ fn pages_of_other_sites_get_nothing() {
     assert!(asked.starts_with("HTTP/1.1 405") && !asked.contains("access-control"), "{asked}");
 
     assert_eq!(status("Host: localhost:1\r\nOrigin: http://localhost:1\r\n", &nobody), 200);
-    // A password does not travel by itself, so that any name will do.
-    ask(node.address(), "CONFIG SET requirepass word").expect("it answers");
+    // A browser does not send the password on its own, so any host name is accepted with one.
+    ask(node.address(), "CONFIG SET requirepass word").expect("a reply");
     assert_eq!(status("Host: node.example\r\n", &json!({"password": "word"})), 200);
 }
 
@@ -94,12 +95,12 @@ fn nothing_is_reached_but_nodes_of_the_cluster() {
     assert_eq!(name(json!(["*"])).as_array().map(Vec::len), Some(2));
 
     let stranger = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = stranger.local_addr().expect("it is bound").to_string();
+    let address = stranger.local_addr().expect("a bound socket").to_string();
     assert_eq!(name(json!([address, "0".repeat(40)])), json!([]));
     stranger.set_nonblocking(true).expect("it can wait");
-    assert!(stranger.accept().is_err(), "somebody has connected");
+    assert!(stranger.accept().is_err(), "the API connected to a non-member");
 
-    // It sees what `cluster-cli status --json` sees.
+    // The API reports the same status as `cluster-cli status --json`.
     let (status, survey) = http::ask(admin, "survey", &session, &json!({}));
     assert_eq!((status, &survey["state"]), (200, &json!("ok")), "{survey}");
     let shards = survey["shards"].as_array().expect("there are shards");

@@ -1,4 +1,4 @@
-//! The dashboard: who gets what through its door, and the page in a browser.
+//! Dashboard tests: API access control, and the page in a real browser.
 
 mod door;
 mod page;

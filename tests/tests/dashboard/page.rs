@@ -1,4 +1,4 @@
-//! The page itself, in a browser, while a leader dies.
+//! The dashboard in a browser during a failover.
 
 use std::path::PathBuf;
 
@@ -8,8 +8,7 @@ use quoris_tests::node::Node;
 use quoris_tests::ports::free_port;
 use quoris_tests::program::{Program, javascript};
 
-/// The browser, under any of the names that it is installed by. `None` where there is none, unless
-/// `CI=true` says that everything has to be there.
+/// Finds Chromium on `PATH`. Returns `None` if it is missing, or panics if `CI=true`.
 fn chromium() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let names = ["chromium", "chromium-browser", "google-chrome"];
@@ -34,15 +33,15 @@ fn people_see_how_the_cluster_is() {
     };
     let mut cluster = Cluster::form(1, admin.iter().map(start).collect());
     let leader = cluster.leaders()[0];
-    // The dashboard of a node that stays.
+    // Use the dashboard of a node that is not killed.
     let port = admin[(leader + 1) % admin.len()];
     let page = http::get(port, "/", "");
     assert!(page.contains("dashboard.js"), "it was built without: run make dashboard\n{page}");
 
     let password = "tell nobody";
     let mut wire =
-        quoris_tests::wire::Wire::connect(cluster.nodes[leader].address()).expect("it listens");
-    wire.call(&["CONFIG", "SET", "requirepass", password]).expect("it answers");
+        quoris_tests::wire::Wire::connect(cluster.nodes[leader].address()).expect("connect");
+    wire.call(&["CONFIG", "SET", "requirepass", password]).expect("a reply");
     let mut command = javascript("tests/clients/dashboard.js");
     command.arg(program).arg(format!("http://127.0.0.1:{port}/")).arg(password);
     let mut browser = Program::start(command);

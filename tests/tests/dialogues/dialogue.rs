@@ -1,4 +1,4 @@
-//! What is said in a dialogue, and how a dialogue that fails is made short.
+//! Generates scenarios and shrinks failing ones.
 
 use std::fmt;
 
@@ -7,22 +7,22 @@ use quoris_engine::Rng;
 use super::grammar::{Grammar, Request};
 
 const STEPS: usize = 60;
-/// How often a dialogue may be had to make it shorter.
+/// The maximum number of reruns while removing steps.
 const ATTEMPTS_MAX: usize = 300;
 
-/// A connection says something, all at once.
+/// One pipeline of requests on one connection.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// The connection.
+    /// The index of the connection.
     pub at: usize,
-    /// Its requests, which it does not make if it still waits for something.
+    /// The requests. If the connection is blocked, it is unblocked instead.
     pub requests: Vec<Request>,
-    /// How it is told then to wait no longer.
+    /// Whether `CLIENT UNBLOCK` uses `ERROR` instead of `TIMEOUT`.
     pub with_error: bool,
 }
 
 impl Step {
-    /// Whether it exchanges databases.
+    /// Returns whether the step contains `SWAPDB`.
     pub fn swaps(&self) -> bool {
         let swaps = |word: &Vec<u8>| word.to_ascii_lowercase().windows(6).any(|it| it == b"swapdb");
         self.requests.iter().flatten().any(swaps)
@@ -47,7 +47,7 @@ fn shown(word: &[u8]) -> String {
     if is_plain { text } else { format!("\"{text}\"") }
 }
 
-/// The dialogue of a seed, and how many connections take part.
+/// Generates the scenario for `seed`: the number of connections and the steps.
 pub fn dialogue(grammar: &Grammar, seed: u64) -> (usize, Vec<Step>) {
     let mut rng = Rng::new(seed);
     let count = 3 + rng.below(3);
@@ -56,7 +56,7 @@ pub fn dialogue(grammar: &Grammar, seed: u64) -> (usize, Vec<Step>) {
     let steps = (0..STEPS).map(|_| {
         let at = rng.below(count);
         let mut requests = speakers[at].says(grammar, &mut rng);
-        // What has to grow from one request to the next.
+        // `#` stands for a number that must increase from request to request.
         for word in requests.iter_mut().flatten().filter(|word| *word == b"#") {
             number += 1;
             *word = number.to_string().into_bytes();
@@ -67,7 +67,7 @@ pub fn dialogue(grammar: &Grammar, seed: u64) -> (usize, Vec<Step>) {
     (count, steps)
 }
 
-/// What somebody who speaks has to keep in mind.
+/// Generates the requests of one connection and tracks whether it is inside `MULTI`.
 #[derive(Clone, Default)]
 struct Speaker {
     is_in_multi: bool,
@@ -86,7 +86,7 @@ impl Speaker {
         let rule = if self.is_in_multi { "inside" } else { "outside" };
         let mut request = grammar.request(rule, rng);
         if request[0].eq_ignore_ascii_case(b"EXEC") {
-            // Redis 7.0 knows no conditions.
+            // Redis 7.0 does not support conditional EXEC.
             request.truncate(1);
         }
         let is = |name: &[u8]| request[0].eq_ignore_ascii_case(name);
@@ -98,7 +98,7 @@ impl Speaker {
         request
     }
 
-    /// One that is sent as a whole, as most clients do.
+    /// Generates a transaction that is sent in one pipeline, as most clients do.
     fn transaction(&mut self, grammar: &Grammar, rng: &mut Rng) -> Vec<Request> {
         let word = |name: &[u8]| vec![name.to_vec()];
         let begin = (!self.is_in_multi).then(|| word(b"MULTI"));
@@ -109,10 +109,10 @@ impl Speaker {
     }
 }
 
-/// How many steps were made, and what was different then.
+/// The number of steps executed, and a description of the difference.
 type Failure = (usize, String);
 
-/// The shortest failing dialogue that can be had by leaving steps and requests out.
+/// Shrinks a failing scenario by removing steps and then single requests.
 pub fn shorten(
     mut steps: Vec<Step>,
     mut failure: Failure,

@@ -1,15 +1,15 @@
-//! Dialogues of several connections with a node and with Debian's redis-server 7.0.15: what each
-//! connection receives is the same, byte by byte.
+//! Multi-connection differential tests: a node and redis-server 7.0.15 must send the same bytes to
+//! every connection.
 //!
-//! A dialogue is a function of its seed: three to five connections take turns in saying what the
-//! grammar beside this file makes of transactions, watched keys, scripts, functions, waiting,
-//! messages and several databases, over a universe of seven keys. Nobody ever waits for time to
-//! pass. After every step both servers come to rest ([`scene`]), and in the end they hold the same.
-//! A dialogue that fails is had again in parts until nothing can be left out.
+//! A scenario is generated from a seed. Three to five connections take turns sending requests from
+//! the `grammar` file, which covers transactions, `WATCH`, scripts, functions, blocking commands,
+//! pub/sub and several databases over seven keys. No step depends on a timeout. After each step
+//! both servers must become quiescent ([`harness`]), and at the end their data must be equal. A
+//! failing scenario is shrunk before it is reported.
 //!
 //! ```sh
-//! make dialogues SEEDS=200         # seeds 1 to 200
-//! make dialogues SEEDS=1 FROM=77   # one dialogue
+//! make differential SEEDS=200         # seeds 1 to 200
+//! make differential SEEDS=1 FROM=77   # one scenario
 //! ```
 
 #[path = "../../../node/engine/tests/oracle/grammar.rs"]
@@ -28,9 +28,9 @@ use grammar::Grammar;
 use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 
-/// How many dialogues are had where nobody asks for more.
+/// The default number of scenarios.
 const SEEDS: u64 = 150;
-/// How many failures are made short and shown.
+/// The maximum number of failures that are shrunk and printed.
 const SHOWN_MAX: usize = 12;
 
 fn number(name: &str) -> Option<u64> {
@@ -38,22 +38,23 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
-/// Says which dialogue it was, if it cannot be brought to its end.
+/// Prints the seed if a scenario panics.
 struct Seed(u64);
 
 impl Drop for Seed {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("=== in the dialogue of seed {}", self.0);
+            eprintln!("=== in the scenario of seed {}", self.0);
         }
     }
 }
 
-/// The same dialogue with both; what differs, and in which step.
+/// Runs `steps` on both servers. On a difference, returns the number of steps executed and a
+/// description.
 fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(), (usize, String)> {
     let [mut ours, mut theirs] = servers.map(|address| scene::Scene::new(address, count));
     for (at, step) in steps.iter().enumerate() {
-        // Who is served first then, of keys that are all there at once, is up to a hash table.
+        // After SWAPDB, the order in which blocked clients are served depends on hash table order.
         if step.swaps() && theirs.has_waiting() {
             continue;
         }
@@ -64,7 +65,7 @@ fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(),
         let text: String = different
             .map(|(at, (ours, theirs))| {
                 let (ours, theirs) = (ours.escape_ascii(), theirs.escape_ascii());
-                format!("{at} hears   {ours}\n  of Redis {theirs}\n")
+                format!("{at} received {ours}\n  from Redis {theirs}\n")
             })
             .collect();
         if !text.is_empty() {
@@ -75,7 +76,7 @@ fn compare(servers: [SocketAddr; 2], count: usize, steps: &[Step]) -> Result<(),
     if ours == theirs {
         return Ok(());
     }
-    Err((steps.len(), format!("--- ours in the end\n{ours}--- theirs in the end\n{theirs}")))
+    Err((steps.len(), format!("--- final state of Quoris\n{ours}--- final state of Redis\n{theirs}")))
 }
 
 #[test]

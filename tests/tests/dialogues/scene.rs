@@ -1,5 +1,5 @@
-//! A server and the connections of a dialogue. After every step it is waited until each
-//! connection has all its replies, or is counted among the server's blocked clients.
+//! Runs a scenario against one server. After each step it waits until every connection has received
+//! all its replies or is counted as blocked by the server.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,20 +10,20 @@ use quoris_tests::wire::{Wire, text};
 
 use super::dialogue::Step;
 
-/// So many that only a fault reaches it.
+/// High enough that only a real failure reaches it.
 const LOOKS_MAX: usize = 100_000;
-/// A word that begins like this stands for the SHA1 of what follows.
+/// An argument with this prefix is replaced by the SHA1 digest of the rest.
 const DIGEST_OF: &[u8] = b"sha1 of ";
-/// What arrives without being a reply.
+/// The kinds of push messages, which are not replies.
 const MESSAGES: [&[u8]; 4] = [b"message", b"pmessage", b"smessage", b"invalidate"];
-/// The keys, which all have one of these types.
+/// The keys that the grammar uses.
 const KEYS: [&str; 7] = ["l", "m", "s", "n", "z", "t", "h"];
 const DATABASES: [&str; 2] = ["0", "1"];
 
 struct Connection {
     wire: Wire,
     id: String,
-    /// Requests without a reply.
+    /// The number of requests awaiting a reply.
     awaited: usize,
 }
 
@@ -34,12 +34,14 @@ impl Connection {
         Connection { wire, id: id.to_string(), awaited: 0 }
     }
 
-    /// Appends what has arrived to `heard`. False if the server has closed the connection.
+    /// Appends the available bytes to `received`. Returns false if the server closed the
+    /// connection.
     fn listen(&mut self, heard: &mut Vec<u8>) -> bool {
         loop {
             match self.wire.bytes_if_there() {
                 Ok(Some((reply, bytes))) => {
-                    // A message to oneself stands among the replies to EXEC, with one too many.
+                    // Redis puts a message to the sender among the EXEC replies, which leaves one
+                    // reply too many.
                     let is_reply = usize::from(!is_message(&reply));
                     self.awaited = self.awaited.saturating_sub(is_reply);
                     heard.extend(bytes);
@@ -51,7 +53,7 @@ impl Connection {
     }
 }
 
-/// Whether it is no reply, but a message that the client has subscribed to.
+/// Returns whether this is a pub/sub or invalidation message instead of a reply.
 pub fn is_message(reply: &Reply) -> bool {
     let kind = match reply {
         Reply::Array(parts) | Reply::Push(parts) => parts.first().and_then(Reply::as_bytes),
@@ -60,30 +62,31 @@ pub fn is_message(reply: &Reply) -> bool {
     kind.is_some_and(|kind| MESSAGES.contains(&kind))
 }
 
-/// One server's side of a dialogue.
+/// The connections of a scenario to one server.
 pub struct Scene {
     address: SocketAddr,
     control: Wire,
     connections: Vec<Connection>,
     digests: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// What the connections have received in this step.
+    /// The bytes that each connection has received in the current step.
     heard: Vec<Vec<u8>>,
 }
 
 impl Scene {
-    /// An empty server.
+    /// Flushes the server and opens `count` connections.
     pub fn new(address: SocketAddr, count: usize) -> Scene {
         let mut control = Wire::connect(address).expect("the server listens");
         for line in ["FLUSHALL", "SCRIPT FLUSH", "FUNCTION FLUSH"] {
             let words: Vec<&str> = line.split(' ').collect();
-            assert_eq!(text(&control.call(&words).expect("it answers")), "OK");
+            assert_eq!(text(&control.call(&words).expect("a reply")), "OK");
         }
         let connections = (0..count).map(|_| Connection::open(address)).collect();
         let heard = vec![Vec::new(); count];
         Scene { address, control, connections, digests: BTreeMap::new(), heard }
     }
 
-    /// A connection says something; one that waits is told not to. What each hears then.
+    /// Sends the step's requests, or unblocks its connection if it is blocked. Returns what each
+    /// connection received.
     pub fn act(&mut self, step: &Step) -> Vec<Vec<u8>> {
         if self.connections[step.at].awaited > 0 {
             let how = if step.with_error { "ERROR" } else { "TIMEOUT" };
@@ -98,14 +101,14 @@ impl Scene {
             }
             let connection = &mut self.connections[step.at];
             connection.awaited = step.requests.len();
-            // A connection that was closed meanwhile is noticed when it is listened to.
+            // A closed connection is detected by the next read.
             let _ = connection.wire.send(&bytes);
         }
         self.settle();
         self.heard.iter_mut().map(|heard| masked(std::mem::take(heard))).collect()
     }
 
-    /// Whether a connection waits for something.
+    /// Returns whether any connection is blocked.
     pub fn has_waiting(&self) -> bool {
         self.connections.iter().any(|connection| connection.awaited > 0)
     }
@@ -117,24 +120,24 @@ impl Scene {
         }
         let script = std::str::from_utf8(script).expect("scripts are text");
         let hash = ["EVAL", "return redis.sha1hex(ARGV[1])", "0", script];
-        let digest = text(&self.control.call(&hash).expect("it answers")).into_bytes();
+        let digest = text(&self.control.call(&hash).expect("a reply")).into_bytes();
         self.digests.insert(script.into(), digest.clone());
         digest
     }
 
-    /// On the way through the log behind it, two writes see to it that what a write leads to has
-    /// happened.
+    /// Waits for quiescence. Two writes through the log ensure that the step's writes and their
+    /// follow-up effects have been applied.
     fn settle(&mut self) {
         for _ in 0..2 {
-            self.control.call(&["SET", "control", "x"]).expect("it answers");
+            self.control.call(&["SET", "control", "x"]).expect("a reply");
         }
-        // Asking takes its time: there is no need to sleep in between.
+        // Each poll is a round trip, so no sleep is needed.
         let is_settled = (0..LOOKS_MAX).any(|_| self.is_settled());
-        assert!(is_settled, "something is under way for ever: {:?}", self.heard);
+        assert!(is_settled, "the server did not become quiescent: {:?}", self.heard);
     }
 
     fn is_settled(&mut self) -> bool {
-        let info = text(&self.control.call(&["INFO", "clients"]).expect("it answers"));
+        let info = text(&self.control.call(&["INFO", "clients"]).expect("a reply"));
         let (_, behind) = info.split_once("blocked_clients:").expect("it is counted");
         let blocked = behind.lines().next().expect("it is a number").parse::<usize>();
         for (connection, heard) in self.connections.iter_mut().zip(&mut self.heard) {
@@ -147,7 +150,7 @@ impl Scene {
         blocked == Ok(waiting)
     }
 
-    /// All keys with types, expiry and contents.
+    /// Dumps all keys with their types, expiration times and contents.
     pub fn state(&mut self) -> String {
         let mut told = String::new();
         for db in DATABASES {
@@ -165,18 +168,18 @@ impl Scene {
                 };
                 let expiry = self.call(&["PEXPIRETIME", key]);
                 writeln!(told, "{db} {key} {kind} {expiry:?} {contents:?}")
-                    .expect("a string takes everything");
+                    .expect("infallible write");
             }
         }
         told
     }
 
     fn call(&mut self, words: &[&str]) -> Reply {
-        self.control.call(words).expect("it answers")
+        self.control.call(words).expect("a reply")
     }
 }
 
-/// What was heard, without what HELLO says of the server and the connection.
+/// Removes the server version and client ID from `HELLO` replies.
 fn masked(mut heard: Vec<u8>) -> Vec<u8> {
     for (field, lines) in [(&b"$7\r\nversion\r\n"[..], 2), (b"$2\r\nid\r\n", 1)] {
         let mut from = 0;

@@ -1,12 +1,12 @@
-//! Where a connection may hear something else than from Redis 7.0.15. What one command answers by
-//! itself is compared, and what may differ there is listed, in `node/engine/tests/oracle`.
+//! Accepted differences from Redis 7.0.15. Differences in the replies of single commands are listed
+//! in `node/engine/tests/oracle`.
 
 use quoris_resp::Reply;
 
 use super::dialogue::Step;
 use super::scene::is_message;
 
-/// Whether somebody has heard the same in a step, or what Redis 7.2 says instead.
+/// Returns whether a connection received the same bytes, or what Redis 7.2 would send instead.
 pub fn is_same(step: &Step, ours: &[u8], theirs: &[u8]) -> bool {
     let sends_itself = || {
         let says =
@@ -19,25 +19,25 @@ pub fn is_same(step: &Step, ours: &[u8], theirs: &[u8]) -> bool {
         || sends_itself() && without_messages(ours) == without_messages(theirs)
 }
 
-/// Errors repeat bytes that are no text, which ours replace.
+/// Decodes lossily, because Quoris replaces invalid UTF-8 that an error message echoes.
 fn text(heard: &[u8]) -> String {
     String::from_utf8_lossy(heard).into_owned()
 }
 
-/// 7.2 names the command in small letters.
+/// Redis 7.2 names the command in lower case.
 fn since_72(theirs: &str) -> String {
     theirs.replace("ERR Unbalanced XREAD list", "ERR Unbalanced 'xread' list")
 }
 
-/// 7.2 tells those who wait in `XREADGROUP` what has become of the key.
+/// Redis 7.2 replies to a blocked `XREADGROUP` with the specific error when its key disappears.
 fn is_told_why(ours: &str, theirs: &str) -> bool {
     theirs == "-UNBLOCKED the stream key no longer exists\r\n"
         && ["-WRONGTYPE ", "-NOGROUP "].iter().any(|code| ours.starts_with(code))
 }
 
-/// What somebody sends to its own connection follows the reply since 7.2, and 7.0 has it precede that.
-/// Of a transaction, 7.0 puts it among the replies, where no client can tell it from one; so does 7.2
-/// where the client speaks RESP2.
+/// Strips push messages, whose position varies by version. A message to the sender follows the
+/// reply since Redis 7.2, but precedes it in 7.0. Inside a transaction, 7.0 puts it among the
+/// replies, as does 7.2 with RESP2.
 fn without_messages(heard: &[u8]) -> Vec<u8> {
     let (mut rest, mut kept) = (heard, Vec::new());
     while let Some((first, behind)) = rest.split_first() {

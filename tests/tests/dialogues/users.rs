@@ -1,5 +1,5 @@
-//! Random rules for users: the node and redis-server refuse the same ones in the same words, make the
-//! same users of the others, and let these do the same.
+//! Differential test of ACL rules: for random rules, the node and redis-server return the same
+//! errors, describe users identically, and grant the same permissions.
 
 use std::fmt::Write as _;
 
@@ -10,9 +10,8 @@ use quoris_tests::wire::{Wire, text};
 
 use super::number;
 
-/// Users are made of so many rules.
+/// The default total number of rules.
 const RULES: u64 = 400;
-/// After so many, the next one is begun.
 const RULES_OF_ONE: u64 = 12;
 
 const COMMANDS: &[&str] = &[
@@ -135,7 +134,7 @@ const REQUESTS: &[&str] = &[
     "function list",
 ];
 
-/// A small generator: all that has to be random is which rules there are.
+/// A seeded generator of ACL rules.
 struct Dice(u64);
 
 impl Dice {
@@ -163,7 +162,7 @@ impl Dice {
         }
     }
 
-    /// A rule that can stand in a selector.
+    /// Returns a rule that is valid inside a selector.
     fn simple(&mut self) -> String {
         let rules = [
             format!("+{}", self.pick(COMMANDS)),
@@ -176,16 +175,16 @@ impl Dice {
     }
 }
 
-/// How much a server says as we do.
+/// How much of a user's description must match.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Likeness {
-    /// Everything.
     Full,
-    /// Before 7.2, commands were described in an order of their own, and a few had other categories.
+    /// Only passwords, keys and channels: before Redis 7.2, commands were listed in another order
+    /// and some had other categories.
     Rights,
 }
 
-/// What a user is, as both have to say it.
+/// Returns the parts of an `ACL GETUSER` reply that must match.
 fn described(reply: &Reply, likeness: Likeness) -> String {
     let mut text = format!("{reply:?}");
     if likeness == Likeness::Rights {
@@ -203,9 +202,9 @@ fn compare(ours: &Node, theirs: &Redis, likeness: Likeness) {
     let seed = number("FROM").unwrap_or(1);
     let mut dice = Dice(seed);
     let [mut ours, mut theirs] = [ours.address(), theirs.address()]
-        .map(|address| Wire::connect(address).expect("it listens"));
+        .map(|address| Wire::connect(address).expect("connect"));
     let mut both =
-        |words: &[&str]| [&mut ours, &mut theirs].map(|wire| wire.call(words).expect("it answers"));
+        |words: &[&str]| [&mut ours, &mut theirs].map(|wire| wire.call(words).expect("a reply"));
     let mut history = Vec::new();
     for round in 0..number("RULES").unwrap_or(RULES) {
         let name = format!("user{}", round / RULES_OF_ONE);

@@ -1,4 +1,4 @@
-//! What a process shows over HTTP, to Prometheus and to whoever asks for its health.
+//! The admin port: Prometheus metrics and health checks.
 
 use quoris_tests::http::get;
 use quoris_tests::node::Node;
@@ -12,7 +12,7 @@ fn prometheus_reads_the_metrics() {
     let node = Node::start(&["--admin-port", &admin.to_string()]);
     let port = node.address().port();
     for line in ["SET key value", "GET key", "GET none", "SET other value EX 1000", "GET"] {
-        ask(node.address(), line).expect("it answers");
+        ask(node.address(), line).expect("a reply");
     }
     let mut reader = python("tests/clients/metrics.py");
     reader.arg(format!("http://127.0.0.1:{admin}/metrics")).args([
@@ -42,7 +42,7 @@ redis_keyspace_misses_total port={port} 1.0
 redis_up port={port} 1.0"
     );
     let told = String::from_utf8_lossy(&output.stdout);
-    // How often it was asked whether it runs yet does not matter.
+    // The number of startup PINGs varies.
     let told = told.lines().filter(|line| !line.contains("cmd=ping"));
     assert_eq!(told.collect::<Vec<_>>().join("\n"), expected);
 }
@@ -52,7 +52,7 @@ fn a_stranger_sees_nothing_but_health() {
     let admin = free_port();
     let node = Node::start(&["--admin-port", &admin.to_string()]);
     let port = node.address().port();
-    ask(node.address(), "CONFIG SET requirepass secret").expect("it answers");
+    ask(node.address(), "CONFIG SET requirepass secret").expect("a reply");
     let status = |path: &str, header: &str| get(admin, path, header)[..12].to_owned();
     assert_eq!(status("/metrics", ""), "HTTP/1.1 401");
     // default:wrong, and default:secret.

@@ -48,7 +48,7 @@ const CASES: &[(&str, &str, &str)] = &[
 #[test]
 fn requests_from_advisories_get_ordinary_replies() {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut wire = Wire::connect(node.address()).expect("connect");
     let mut call = |request: &str| match wire
         .call(&request.split('|').collect::<Vec<_>>())
         .expect("the node answers")

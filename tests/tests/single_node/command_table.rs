@@ -1,5 +1,5 @@
-//! How commands are described, beside redis-server 8.8: the tables that the gateway's tests compare with are
-//! what such a server answers to `COMMAND`, and `COMMAND DOCS` tells the same grammar.
+//! Command metadata compared with redis-server 8.8: the reference tables used by the gateway's
+//! tests match its `COMMAND` reply, and `COMMAND DOCS` describes the same syntax.
 
 #[path = "../../../node/gateway/src/commands/command/described.rs"]
 mod described;
@@ -15,7 +15,7 @@ use quoris_tests::wire::ask;
 const NAMES: &str = include_str!("../../../node/gateway/src/commands/command/redis_8_8_names.txt");
 const TABLE: &str = include_str!("../../../node/gateway/src/commands/command/redis_8_8.txt");
 
-/// Commands whose arguments are documented in another way, and why.
+/// Commands whose documented arguments differ from Redis, with the reason.
 const OTHERWISE: &[(&str, &str)] = &[
     ("bitcount", "one position is enough, as in Valkey"),
     ("client|kill", "filters stand next to each other"),
@@ -35,9 +35,9 @@ fn word(reply: &Reply) -> &str {
     reply.as_str().unwrap_or_else(|| panic!("{reply:?} is no word"))
 }
 
-/// The lines of all commands and subcommands, those of modules left out.
+/// Describes every command and subcommand, except those of modules, in one line each.
 fn lines(server: SocketAddr) -> BTreeSet<String> {
-    let reply = ask(server, "COMMAND").expect("it answers");
+    let reply = ask(server, "COMMAND").expect("a reply");
     let mut rest: Vec<&Reply> = reply.as_slice().expect("a list").iter().collect();
     let mut lines = BTreeSet::new();
     while let Some(command) = rest.pop() {
@@ -67,13 +67,13 @@ fn the_tables_of_commands_are_those_of_redis() {
     assert_eq!(table, expected.collect());
 }
 
-/// The value behind a key of a map.
+/// Looks up `key` in a flat array of keys and values.
 fn get<'r>(map: &'r Reply, key: &str) -> Option<&'r Reply> {
     let mut pairs = map.as_slice()?.chunks(2);
     pairs.find(|pair| word(&pair[0]) == key).map(|pair| &pair[1])
 }
 
-/// The grammar of an argument, without the names that it gives.
+/// Formats the syntax of an argument, ignoring its name.
 fn grammar(argument: &Reply) -> String {
     let text = |key| get(argument, key).map(word);
     let flags = get(argument, "flags").and_then(Reply::as_slice).unwrap_or_default();
@@ -93,9 +93,9 @@ fn grammar(argument: &Reply) -> String {
     if has("optional") { format!("[{told}]") } else { told }
 }
 
-/// The grammars of all commands and subcommands.
+/// Returns the syntax of every command and subcommand.
 fn grammars(server: SocketAddr) -> BTreeMap<String, String> {
-    let reply = ask(server, "COMMAND DOCS").expect("it answers");
+    let reply = ask(server, "COMMAND DOCS").expect("a reply");
     let (mut rest, mut grammars) = (vec![&reply], BTreeMap::new());
     while let Some(map) = rest.pop() {
         for pair in map.as_slice().expect("a map").chunks(2) {

@@ -1,4 +1,5 @@
-//! What a file of Redis or Valkey may say, and what becomes of its lines about commands and roles.
+//! Compatibility with Redis and Valkey configuration: known directives, `rename-command`, and roles
+//! in ACL files.
 
 use std::fs;
 
@@ -10,9 +11,9 @@ use quoris_tests::wire::{Wire, ask, say, text};
 fn the_newest_servers_have_no_directive_that_is_unknown_here() {
     let node = Node::start(&[]);
     for server in [Redis::start_newest(&[]), Redis::start_valkey(&[])].iter().flatten() {
-        let theirs = ask(server.address(), "CONFIG GET *").expect("it answers");
+        let theirs = ask(server.address(), "CONFIG GET *").expect("a reply");
         for name in theirs.as_slice().expect("pairs").iter().step_by(2).map(text) {
-            let ours = ask(node.address(), &format!("CONFIG GET {name}")).expect("it answers");
+            let ours = ask(node.address(), &format!("CONFIG GET {name}")).expect("a reply");
             assert_eq!(ours.as_slice().map(<[_]>::len), Some(2), "{name}");
         }
     }
@@ -24,7 +25,7 @@ fn commands_are_renamed_as_in_redis_and_the_log_does_not_depend_on_it() {
     let flags = lines.map(|[old, new]| ["--rename-command", old, new]).concat();
     let (mut node, redis) = (Node::start(&flags), Redis::start(&flags));
     let [mut ours, mut theirs] =
-        [node.address(), redis.address()].map(|it| Wire::connect(it).expect("it listens"));
+        [node.address(), redis.address()].map(|it| Wire::connect(it).expect("connect"));
     let requests = "UP n;up n;INCR n;DECR n;FLUSHALL x;CONFIG GET hz;SECRET GET hz;MULTI;UP n;EXEC;\
                     MULTI;FLUSHALL x;EXEC; x";
     for request in requests.split(';') {

@@ -1,4 +1,4 @@
-//! A new node takes in what another server has written.
+//! A new node imports the RDB or AOF files of a Redis server.
 
 use std::fs;
 use std::path::PathBuf;
@@ -43,18 +43,18 @@ const READS: [&[&str]; 12] = [
 ];
 
 fn calls(wire: &mut Wire, commands: &[&[&str]]) -> Vec<Reply> {
-    let replies = commands.iter().map(|words| wire.call(words).expect("it answers"));
+    let replies = commands.iter().map(|words| wire.call(words).expect("a reply"));
     replies.inspect(|reply| assert!(reply.as_error().is_none(), "{reply:?}")).collect()
 }
 
-/// A file that redis-server has written, and what it answers itself.
+/// Returns an RDB file written by redis-server, and that server's replies to `READS`.
 fn dump_of_redis() -> (Vec<u8>, Vec<Reply>) {
     let redis = Redis::start(&[]);
-    let mut wire = Wire::connect(redis.address()).expect("it listens");
+    let mut wire = Wire::connect(redis.address()).expect("connect");
     calls(&mut wire, &WRITES);
     let answers = calls(&mut wire, &READS);
     calls(&mut wire, &[&["SAVE"]]);
-    let dir = wire.call(&["CONFIG", "GET", "dir"]).expect("it answers");
+    let dir = wire.call(&["CONFIG", "GET", "dir"]).expect("a reply");
     let dir = PathBuf::from(text(&dir.as_slice().expect("a name and a value")[1]));
     (fs::read(dir.join("dump.rdb")).expect("it was saved"), answers)
 }
@@ -64,30 +64,30 @@ fn a_dump_of_redis_becomes_the_state_of_a_new_node() {
     let (dump, expected) = dump_of_redis();
     let mut node = Node::prepare(&[], &[]);
     let path = node.data().join("dump.rdb");
-    fs::write(&path, &dump).expect("it can be written");
+    fs::write(&path, &dump).expect("write file");
     node.restart();
     let answers = |node: &Node| {
-        let mut wire = Wire::connect(node.address()).expect("it listens");
+        let mut wire = Wire::connect(node.address()).expect("connect");
         calls(&mut wire, &[&["SELECT", "3"]]);
         calls(&mut wire, &READS)
     };
     assert_eq!(answers(&node), expected);
-    let left = ask(node.address(), "TTL number").expect("it answers").as_integer();
+    let left = ask(node.address(), "TTL number").expect("a reply").as_integer();
     assert!(left.is_some_and(|left| (1..=100_000).contains(&left)), "{left:?}");
 
-    assert_eq!(text(&ask(node.address(), "SET number 43").expect("it answers")), "OK");
+    assert_eq!(text(&ask(node.address(), "SET number 43").expect("a reply")), "OK");
     node.kill();
     node.restart();
-    assert_eq!(text(&ask(node.address(), "GET number").expect("it answers")), "43");
-    assert!(node.log().contains("left alone"), "{}", node.log());
+    assert_eq!(text(&ask(node.address(), "GET number").expect("a reply")), "43");
+    assert!(node.log().contains("ignoring Redis data"), "{}", node.log());
     assert_eq!(fs::read(&path).expect("it is still there"), dump);
 }
 
-/// The writes since the last time that all keys were written count, too; one that was cut short does not.
+/// Writes after the last rewrite are imported too, except for a truncated final command.
 #[test]
 fn the_log_of_redis_becomes_the_state_of_a_new_node() {
     let redis = Redis::start(&["--appendonly", "yes"]);
-    let mut wire = Wire::connect(redis.address()).expect("it listens");
+    let mut wire = Wire::connect(redis.address()).expect("connect");
     let (before, since) = WRITES.split_at(6);
     calls(&mut wire, before);
     calls(&mut wire, &[&["BGREWRITEAOF"]]);
@@ -97,7 +97,7 @@ fn the_log_of_redis_becomes_the_state_of_a_new_node() {
     });
     calls(&mut wire, since);
     let answers = calls(&mut wire, &READS);
-    let dir = wire.call(&["CONFIG", "GET", "dir"]).expect("it answers");
+    let dir = wire.call(&["CONFIG", "GET", "dir"]).expect("a reply");
     let dir = PathBuf::from(text(&dir.as_slice().expect("a name and a value")[1]));
 
     let read = |name: &str| fs::read(dir.join("appendonlydir").join(name)).expect("it writes one");
@@ -107,21 +107,21 @@ fn the_log_of_redis_becomes_the_state_of_a_new_node() {
     let mut files: Vec<(&str, Vec<u8>)> = names.map(|name| (name, read(name))).collect();
     let (_, writes) = files.last_mut().expect("there are writes");
     writes.extend(b"*3\r\n$3\r\nSET\r\n$5\r\nnever");
-    // Redis 6 has kept all in one file, which Redis 7 goes on with.
+    // Redis 6 used a single AOF file, which Redis 7 adopts as its base.
     let whole = files.iter().flat_map(|(_, bytes)| bytes.clone()).collect();
     let list = b"file appendonly.aof seq 1 type b\n".to_vec();
     files.push(("appendonly.aof.manifest", manifest));
     for files in [files, vec![("appendonly.aof", whole), ("appendonly.aof.manifest", list)]] {
         let mut node = Node::prepare(&[], &[]);
         let there = node.data().join("appendonlydir");
-        fs::create_dir(&there).expect("it can be made");
+        fs::create_dir(&there).expect("create directory");
         for (name, bytes) in files {
-            fs::write(there.join(name), bytes).expect("it can be written");
+            fs::write(there.join(name), bytes).expect("write file");
         }
         node.restart();
-        let mut wire = Wire::connect(node.address()).expect("it listens");
+        let mut wire = Wire::connect(node.address()).expect("connect");
         calls(&mut wire, &[&["SELECT", "3"]]);
         assert_eq!(calls(&mut wire, &READS), answers);
-        assert!(node.log().contains("cut short"), "{}", node.log());
+        assert!(node.log().contains("truncated write"), "{}", node.log());
     }
 }

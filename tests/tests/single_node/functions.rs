@@ -1,4 +1,4 @@
-//! Libraries of functions move between redis-server and a node, in both directions.
+//! `FUNCTION DUMP` and `RESTORE` between a node and redis-server, in both directions.
 
 use std::net::SocketAddr;
 
@@ -13,9 +13,9 @@ const LIBRARY: &[u8] = b"#!lua name=mylib\nredis.register_function{function_name
 fn call(server: SocketAddr, words: &[&[u8]]) -> Reply {
     let mut request = Vec::new();
     encode_command(&mut request, words.iter().copied());
-    let mut wire = Wire::connect(server).expect("it listens");
-    wire.send(&request).expect("it reads");
-    wire.reply().expect("it answers")
+    let mut wire = Wire::connect(server).expect("connect");
+    wire.send(&request).expect("send");
+    wire.reply().expect("a reply")
 }
 
 fn bulk(reply: Reply) -> Vec<u8> {
@@ -35,7 +35,7 @@ fn a_dump_of_functions_is_loaded_by_the_other() {
         assert_eq!(text(&call(to, &[b"FUNCTION", b"RESTORE", &payload])), "OK");
         let said = call(to, &[b"FCALL_RO", b"f", b"0", b"noir"]);
         assert_eq!(bulk(said), b"caf\xe9 noir");
-        // redis-server compresses what it dumps, so that only what is in it can be compared.
+        // redis-server compresses its dumps, so compare the libraries instead of the payloads.
         let [given, taken] = [from, to].map(|at| call(at, &[b"FUNCTION", b"LIST", b"WITHCODE"]));
         assert_eq!(given, taken);
         for server in servers {

@@ -1,5 +1,5 @@
-//! One node as a process: what it says on the wire, what it remembers, and how Redis's own tools
-//! get on with it.
+//! End-to-end tests of a single node process: protocol, persistence, security, and compatibility
+//! with Redis and its tools.
 
 mod admin;
 mod advisories;

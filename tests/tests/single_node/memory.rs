@@ -1,4 +1,4 @@
-//! What the real allocator counts, and gives back.
+//! Memory accounting and active defragmentation with the real allocator.
 
 use quoris_tests::node::Node;
 use quoris_tests::wait;

@@ -2,7 +2,7 @@
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "it looks at real processes from outside, where there is no simulated time"
+    reason = "these tests observe real processes, so time is not simulated"
 )]
 
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ fn connect(address: SocketAddr) -> Wire {
     Wire::connect(address).expect("the server listens")
 }
 
-/// The reply to a line, in which `''` stands for the empty word.
+/// Sends a command line, in which `''` is the empty argument, and returns the reply as text.
 fn say(wire: &mut Wire, line: &str) -> String {
     let words: Vec<&str> =
         line.split(' ').map(|word| if word == "''" { "" } else { word }).collect();
@@ -27,10 +27,10 @@ fn say(wire: &mut Wire, line: &str) -> String {
     }
 }
 
-/// A port of this machine on which nobody listens.
+/// Returns a loopback port without a listener.
 fn closed_port() -> u16 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("it is bound").port()
+    listener.local_addr().expect("a bound socket").port()
 }
 
 const VALUES: &[&str] = &[
@@ -68,7 +68,7 @@ fn values_move_with_their_lifetimes() {
         assert_eq!(there.call(&["DUMP", name]).expect("a reply"), *dumped, "{name}");
     }
     let left: i64 = say(&mut there, "PEXPIRETIME list").parse().expect("a number");
-    // The lifetime travels as what is left of it.
+    // MIGRATE transfers a relative TTL, so the expiration time shifts slightly.
     assert!((3_999_999_000_000..4_000_000_100_000).contains(&left), "{left}");
     assert_eq!(say(&mut there, "PTTL string"), "-1");
 }
@@ -81,7 +81,7 @@ fn a_copy_stays_and_what_is_in_the_way_is_replaced_on_demand() {
     say(&mut here, "MSET a 1 b 2");
     say(&mut there, "SET a old");
     let busy = "ERR Target instance replied with error: BUSYKEY Target key name already exists.";
-    // What could be moved has been; the rest stays.
+    // Keys without a conflict have moved; the others stay.
     assert_eq!(say(&mut here, &format!("MIGRATE 127.0.0.1 {port} '' 0 5000 KEYS a b")), busy);
     assert_eq!(say(&mut here, "EXISTS a"), "1");
     assert_eq!(say(&mut here, "EXISTS b"), "0");

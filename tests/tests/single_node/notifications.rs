@@ -1,4 +1,4 @@
-//! Which events about keys are published, compared with what redis-server publishes.
+//! Keyspace notifications compared with redis-server.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::wire::{Wire, ask, text};
 
-/// Requests that are sent one after the other to empty servers; events follow from them.
+/// Command sequences, each of which runs on an empty server.
 const SEQUENCES: &[&str] = &[
     "SET a 1; SET a 2; SET a 3 EX 100; SET a 4 KEEPTTL; SET a 5 XX GET; SET b 1 NX; SET b 2 NX",
     "SETNX a 1; SETNX a 2; SETEX a 10 b; PSETEX a 10000 b; GETSET a c; GETSET n c; GETDEL a; GETDEL a",
@@ -44,24 +44,24 @@ const SEQUENCES: &[&str] = &[
     "SELECT 2; SET a 1; SELECT 0; SET a 1; HSET a f v; LPUSH a x; SADD a x; ZADD a 1 x; INCR a; APPEND a x",
 ];
 
-/// Reads, of keys that are there and of others.
+/// Reads of existing and missing keys, for key-miss events.
 const READS: &[&str] = &[
     "GET n; MGET a n; HGET h f; LRANGE l 0 1; SMEMBERS s; ZRANGE z 0 1; EXISTS n m; TTL n; TYPE n; STRLEN n; OBJECT ENCODING n; SET a 1; GET a; HLEN n; SINTER n m; GETBIT n 1; PFCOUNT n; DUMP n",
 ];
 
 const END: &str = "__key_end__";
 
-/// What a server publishes about the keys that a sequence touches.
+/// Runs `sequence` and returns the notifications that the server published.
 fn events(address: SocketAddr, sequence: &str) -> Vec<String> {
     let mut client = Wire::connect(address).expect("the server listens");
     let mut listener = Wire::connect(address).expect("the server listens");
-    listener.call(&["PSUBSCRIBE", "__key*"]).expect("it confirms");
+    listener.call(&["PSUBSCRIBE", "__key*"]).expect("a confirmation");
     for line in sequence.split("; ") {
         let words: Vec<&str> = line.split(' ').collect();
-        client.call(&words).expect("it answers");
+        client.call(&words).expect("a reply");
     }
-    client.call(&["FLUSHALL"]).expect("it answers");
-    client.call(&["PUBLISH", END, ""]).expect("it answers");
+    client.call(&["FLUSHALL"]).expect("a reply");
+    client.call(&["PUBLISH", END, ""]).expect("a reply");
     let mut seen = Vec::new();
     loop {
         let message = listener.reply().expect("a message");
@@ -73,7 +73,7 @@ fn events(address: SocketAddr, sequence: &str) -> Vec<String> {
     }
 }
 
-/// The sequences after which the two do not publish the same.
+/// Describes the sequences for which the two servers publish different events.
 fn differences(servers: [SocketAddr; 2], classes: &str, sequences: &[&str]) -> String {
     for address in servers {
         let set = ask(address, &format!("CONFIG SET notify-keyspace-events {classes}"));
@@ -103,11 +103,11 @@ fn events_are_those_of_redis() {
 #[test]
 fn keys_whose_time_is_over_are_told_of_by_themselves() {
     for (address, _server) in [of_redis(), of_node()] {
-        ask(address, "CONFIG SET notify-keyspace-events Ex").expect("it answers");
+        ask(address, "CONFIG SET notify-keyspace-events Ex").expect("a reply");
         let mut listener = Wire::connect(address).expect("the server listens");
-        listener.call(&["PSUBSCRIBE", "*"]).expect("it confirms");
+        listener.call(&["PSUBSCRIBE", "*"]).expect("a confirmation");
         for line in ["SET a 1 PX 5", "HSET h f v", "PEXPIRE h 10"] {
-            ask(address, line).expect("it answers");
+            ask(address, line).expect("a reply");
         }
         let mut keys = [0, 1].map(|_| {
             let message = listener.reply().expect("a message");

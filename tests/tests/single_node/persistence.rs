@@ -1,17 +1,18 @@
-//! What a node remembers when its process ends, however it ends.
+//! Persistence across crashes and graceful shutdowns of the process.
 
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
 use quoris_tests::wait;
 use quoris_tests::wire::{Wire, ask, text};
 
-/// Writes a bit of everything, and kills the process as soon as the last write is acknowledged.
+/// Writes several data types, kills the process right after the last acknowledgment, and checks the
+/// data after a restart.
 fn survives_a_crash(appendfsync: &str) {
     let mut node = Node::start(&["--appendfsync", appendfsync]);
-    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut wire = Wire::connect(node.address()).expect("connect");
     for number in 0..200 {
         let words = ["SET", &format!("key:{number}"), &format!("value {number}")];
-        assert_eq!(text(&wire.call(&words).expect("it answers")), "OK");
+        assert_eq!(text(&wire.call(&words).expect("a reply")), "OK");
     }
     let commands: [&[&str]; 7] = [
         &["RPUSH", "list", "a", "b", "c"],
@@ -23,24 +24,24 @@ fn survives_a_crash(appendfsync: &str) {
         &["INCRBY", "elsewhere", "41"],
     ];
     for command in commands {
-        let reply = wire.call(command).expect("it answers");
+        let reply = wire.call(command).expect("a reply");
         assert!(reply.as_error().is_none(), "{command:?}: {reply:?}");
     }
     node.kill();
     node.restart();
 
-    let mut wire = Wire::connect(node.address()).expect("it listens");
-    assert_eq!(wire.call(&["DBSIZE"]).expect("it answers"), Reply::Integer(204));
+    let mut wire = Wire::connect(node.address()).expect("connect");
+    assert_eq!(wire.call(&["DBSIZE"]).expect("a reply"), Reply::Integer(204));
     for number in 0..200 {
-        let reply = wire.call(&["GET", &format!("key:{number}")]).expect("it answers");
+        let reply = wire.call(&["GET", &format!("key:{number}")]).expect("a reply");
         assert_eq!(text(&reply), format!("value {number}"));
     }
     wire.send(b"LRANGE list 0 -1\r\nHGET hash field\r\nSCARD set\r\nZRANGE sorted 0 -1\r\n")
-        .expect("it reads");
-    wire.send(b"SELECT 3\r\nGET elsewhere\r\n").expect("it reads");
+        .expect("send");
+    wire.send(b"SELECT 3\r\nGET elsewhere\r\n").expect("send");
     let expected: &[u8] = b"*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n$5\r\nvalue\r\n:2\r\n\
           *2\r\n$1\r\na\r\n$1\r\nb\r\n+OK\r\n$2\r\n42\r\n";
-    let received = wire.read_through(b"$2\r\n42\r\n").expect("it answers");
+    let received = wire.read_through(b"$2\r\n42\r\n").expect("a reply");
     assert_eq!(received.escape_ascii().to_string(), expected.escape_ascii().to_string());
 }
 
@@ -64,7 +65,7 @@ fn expiry_goes_on_while_a_node_is_down() {
     let mut node = Node::start(&[]);
     let address = node.address();
     for command in ["SET brief 1 PX 1", "SET long 1 EX 10000", "SET forever 1"] {
-        assert_eq!(text(&ask(address, command).expect("it answers")), "OK");
+        assert_eq!(text(&ask(address, command).expect("a reply")), "OK");
     }
     node.kill();
     node.restart();
@@ -74,19 +75,19 @@ fn expiry_goes_on_while_a_node_is_down() {
     wait::until("it is not counted either", || {
         (ask(address, "DBSIZE").ok()? == Reply::Integer(2)).then_some(())
     });
-    let left = ask(address, "TTL long").expect("it answers").as_integer().expect("a number");
+    let left = ask(address, "TTL long").expect("a reply").as_integer().expect("a number");
     assert!((1..=10_000).contains(&left), "{left}");
-    assert_eq!(ask(address, "TTL forever").expect("it answers"), Reply::Integer(-1));
+    assert_eq!(ask(address, "TTL forever").expect("a reply"), Reply::Integer(-1));
 }
 
 #[test]
 fn a_node_that_is_told_to_stop_says_that_all_is_well() {
     let mut node = Node::start(&[]);
-    assert_eq!(text(&ask(node.address(), "SET a 1").expect("it answers")), "OK");
+    assert_eq!(text(&ask(node.address(), "SET a 1").expect("a reply")), "OK");
     let status = node.terminate().expect("the signal is sent");
     assert_eq!(status.code(), Some(0), "{}", node.log());
     node.restart();
-    assert_eq!(text(&ask(node.address(), "GET a").expect("it answers")), "1");
+    assert_eq!(text(&ask(node.address(), "GET a").expect("a reply")), "1");
 }
 
 #[test]
@@ -99,11 +100,11 @@ fn a_log_that_is_long_is_cut_behind_a_snapshot_and_still_complete() {
         "--repl-backlog-size",
         "0",
     ]);
-    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut wire = Wire::connect(node.address()).expect("connect");
     let aof = node.data().join("aof");
     let oldest = || {
         let names = std::fs::read_dir(&aof).expect("it has a log");
-        let names = names.map(|entry| entry.expect("it can be read").path());
+        let names = names.map(|entry| entry.expect("read file").path());
         names.filter(|path| path.extension().is_some_and(|it| it == "aof")).min()
     };
     let first = oldest();
@@ -111,7 +112,7 @@ fn a_log_that_is_long_is_cut_behind_a_snapshot_and_still_complete() {
     let mut written = 0;
     wait::until("the beginning of the log is gone", || {
         for _ in 0..50 {
-            let reply = wire.call(&["SET", &format!("key:{written}"), &value]).expect("it answers");
+            let reply = wire.call(&["SET", &format!("key:{written}"), &value]).expect("a reply");
             assert_eq!(text(&reply), "OK");
             written += 1;
         }
@@ -119,7 +120,7 @@ fn a_log_that_is_long_is_cut_behind_a_snapshot_and_still_complete() {
     });
     node.kill();
     node.restart();
-    assert_eq!(ask(node.address(), "DBSIZE").expect("it answers"), Reply::Integer(written));
+    assert_eq!(ask(node.address(), "DBSIZE").expect("a reply"), Reply::Integer(written));
     let last = format!("GET key:{}", written - 1);
-    assert_eq!(text(&ask(node.address(), &last).expect("it answers")), value);
+    assert_eq!(text(&ask(node.address(), &last).expect("a reply")), value);
 }

@@ -1,4 +1,4 @@
-//! Raw bytes in, raw bytes out.
+//! Byte-level RESP protocol tests, compared with Redis.
 
 use std::net::SocketAddr;
 
@@ -9,10 +9,10 @@ use quoris_tests::wire::{Wire, ask, text};
 
 use super::rows::{self, Row, Then};
 
-/// Sent behind a row to see whether anybody still listens; needs no password.
+/// Sent after a case to check that the connection is still open. It needs no authentication.
 const GOODBYE: &[u8] = b"QUIT\r\n";
 
-/// How the bytes of a row arrive.
+/// How the bytes of a request are sent.
 #[derive(Clone, Copy, Debug)]
 enum Arriving {
     AtOnce,
@@ -47,7 +47,7 @@ fn check(server: &str, address: SocketAddr, rows: &[Row], arriving: Arriving) {
     }
 }
 
-/// Runs rows on a fresh node and on a fresh Redis.
+/// Runs the cases on a fresh node and on a fresh Redis.
 fn check_both(rows: &[Row], arguments: &[&str]) {
     if let Some(redis) = Redis::start_newest(arguments) {
         check("redis", redis.address(), rows, Arriving::AtOnce);
@@ -74,7 +74,7 @@ fn without_the_password_nothing_runs() {
 fn a_line_without_end_is_refused() {
     let node = Node::start(&[]);
     let redis = Redis::start(&[]);
-    // One byte over 64 KiB: all of it is read before it is refused.
+    // One byte over 64 KiB, so that the server reads all of it before closing.
     let long = |start: &str| start.bytes().cycle().take(64 * 1024 + 1).collect::<Vec<u8>>();
     let requests = [
         (long("P"), "-ERR Protocol error: too big inline request\r\n"),
@@ -86,9 +86,9 @@ fn a_line_without_end_is_refused() {
     ];
     for (request, expected) in requests {
         for address in [redis.address(), node.address()] {
-            let mut wire = Wire::connect(address).expect("it listens");
-            wire.send(&request).expect("it reads");
-            let reply = wire.read_to_end().expect("it closes");
+            let mut wire = Wire::connect(address).expect("connect");
+            wire.send(&request).expect("send");
+            let reply = wire.read_to_end().expect("read to EOF");
             assert_eq!(String::from_utf8_lossy(&reply), expected);
         }
     }
@@ -97,22 +97,22 @@ fn a_line_without_end_is_refused() {
 #[test]
 fn a_limit_on_bulks_can_be_lower() {
     let node = Node::start(&["--proto-max-bulk-len", "1mb"]);
-    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut wire = Wire::connect(node.address()).expect("connect");
     let value = vec![b'v'; 1 << 20];
-    wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048576\r\n").expect("it reads");
-    wire.send(&value).expect("it reads");
-    wire.send(b"\r\n").expect("it reads");
-    assert_eq!(text(&wire.reply().expect("it answers")), "OK");
-    wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048577\r\n").expect("it reads");
-    let reply = wire.read_to_end().expect("it closes");
+    wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048576\r\n").expect("send");
+    wire.send(&value).expect("send");
+    wire.send(b"\r\n").expect("send");
+    assert_eq!(text(&wire.reply().expect("a reply")), "OK");
+    wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$1048577\r\n").expect("send");
+    let reply = wire.read_to_end().expect("read to EOF");
     assert_eq!(reply, b"-ERR Protocol error: invalid bulk length\r\n");
-    assert_eq!(ask(node.address(), "STRLEN x").expect("it answers"), Reply::Integer(1 << 20));
+    assert_eq!(ask(node.address(), "STRLEN x").expect("a reply"), Reply::Integer(1 << 20));
 }
 
 #[test]
 fn a_long_pipeline_is_answered_in_order() {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut wire = Wire::connect(node.address()).expect("connect");
     let mut request = Vec::new();
     let mut expected = Vec::new();
     for number in 0..2000 {
@@ -125,27 +125,27 @@ fn a_long_pipeline_is_answered_in_order() {
     }
     request.extend(b"PING last\r\n");
     expected.extend(b"$4\r\nlast\r\n");
-    wire.send(&request).expect("it reads");
-    let received = wire.read_through(b"$4\r\nlast\r\n").expect("it answers");
+    wire.send(&request).expect("send");
+    let received = wire.read_through(b"$4\r\nlast\r\n").expect("a reply");
     assert!(received == expected, "{}", String::from_utf8_lossy(&received));
 }
 
 #[test]
 fn a_client_that_has_said_its_last_word_gets_its_replies() {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("it listens");
-    wire.send(b"SET a 1\r\nGET a\r\nSET b 2\r\n").expect("it reads");
+    let mut wire = Wire::connect(node.address()).expect("connect");
+    wire.send(b"SET a 1\r\nGET a\r\nSET b 2\r\n").expect("send");
     wire.finish().expect("it is connected");
-    assert_eq!(wire.read_to_end().expect("it closes"), b"+OK\r\n$1\r\n1\r\n+OK\r\n");
-    assert_eq!(text(&ask(node.address(), "GET b").expect("it answers")), "2");
+    assert_eq!(wire.read_to_end().expect("read to EOF"), b"+OK\r\n$1\r\n1\r\n+OK\r\n");
+    assert_eq!(text(&ask(node.address(), "GET b").expect("a reply")), "2");
 }
 
 #[test]
 fn the_newer_protocol_is_spoken_when_asked_for() {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("it listens");
-    wire.send(b"HSET h f v\r\nZADD z 1.5 a\r\n").expect("it reads");
-    assert_eq!(wire.read_through(b":1\r\n:1\r\n").expect("it answers"), b":1\r\n:1\r\n");
+    let mut wire = Wire::connect(node.address()).expect("connect");
+    wire.send(b"HSET h f v\r\nZADD z 1.5 a\r\n").expect("send");
+    assert_eq!(wire.read_through(b":1\r\n:1\r\n").expect("a reply"), b":1\r\n:1\r\n");
     let commands = b"HGETALL h\r\nGET none\r\nSMEMBERS none\r\nZSCORE z a\r\nPING last\r\n";
     let last = b"$4\r\nlast\r\n";
     for (version, expected) in [
@@ -153,15 +153,15 @@ fn the_newer_protocol_is_spoken_when_asked_for() {
         ("2", b"*2\r\n$1\r\nf\r\n$1\r\nv\r\n$-1\r\n*0\r\n$3\r\n1.5\r\n".as_slice()),
     ] {
         greets(&mut wire, version);
-        wire.send(commands).expect("it reads");
-        let received = wire.read_through(last).expect("it answers");
+        wire.send(commands).expect("send");
+        let received = wire.read_through(last).expect("a reply");
         assert_eq!(received, [expected, last].concat(), "HELLO {version}");
     }
 }
 
-/// Says `HELLO`, and looks at what a client looks at.
+/// Sends `HELLO` and checks the fields that client libraries rely on.
 fn greets(wire: &mut Wire, version: &str) {
-    let facts = match wire.call(&["HELLO", version]).expect("it answers") {
+    let facts = match wire.call(&["HELLO", version]).expect("a reply") {
         Reply::Map(pairs) if version == "3" => pairs,
         Reply::Array(words) if version == "2" => {
             words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()

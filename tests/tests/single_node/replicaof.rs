@@ -1,4 +1,4 @@
-//! A node follows a Redis or Valkey by `REPLICAOF`, and takes over.
+//! A node replicates from a Redis or Valkey master with `REPLICAOF` and is then promoted.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -10,7 +10,7 @@ use quoris_tests::oracle::Redis;
 use quoris_tests::wait;
 use quoris_tests::wire::{Wire, info, say};
 
-/// A file with the key `k`, without its end.
+/// An RDB file with the key `k`, without its trailer.
 const BEGUN: &[u8] = b"REDIS0011\xfe\0\0\x01k\x01v";
 const END: &[u8] = b"\xff\0\0\0\0\0\0\0\0";
 
@@ -23,7 +23,7 @@ fn until_it_says(node: SocketAddr, line: &str, part: &str) {
     wait::until(&format!("{line} says {part}"), || say(node, line).contains(part).then_some(()));
 }
 
-/// A master that has sent the beginning of its file, whatever it was asked.
+/// Starts a fake master that has accepted the handshake and sent `RDB_PREFIX`.
 fn scripted_master(node: SocketAddr) -> TcpStream {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     follow(node, listener.local_addr().unwrap());
@@ -48,7 +48,7 @@ fn it_becomes_what_its_master_is_and_keeps_that() {
         let mut node = Node::start(&["--masteruser", "copy", "--masterauth", "pw"]);
         let (ours, mut writes) = (node.address(), RandomWrites::new(7));
         let mut wire = Wire::connect(master).unwrap();
-        // One by one: Valkey 9.1 stops in the middle of a long pipeline of these, some of which block.
+        // No pipelining: Valkey 9.1 stalls in a long pipeline of these writes, some of which block.
         let mut write = |wire: &mut Wire| (0..1000).for_each(|_| writes.send(wire, 1).unwrap());
         write(&mut wire);
         follow(ours, master);

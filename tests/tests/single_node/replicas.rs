@@ -1,4 +1,4 @@
-//! Stock servers, and tools that speak like them, follow a node.
+//! Stock Redis servers and redis-cli as replicas (PSYNC) of a node.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use quoris_tests::tool::run;
 use quoris_tests::wait;
 use quoris_tests::wire::{Wire, ask, text};
 
-/// What is there before anybody follows, in the database with the number in front.
+/// The data written before a replica attaches, with its database.
 const BEFORE: [(&str, &[&str]); 9] = [
     ("0", &["SET", "text", "a\r\nb"]),
     ("0", &["SET", "brief", "1", "EX", "100000"]),
@@ -32,16 +32,16 @@ fn follows(node: &Node, redis: &Redis) {
     let ours = contents(node.address());
     let theirs = wait::found(|| (contents(redis.address()) == ours).then_some(()));
     assert!(theirs.is_some(), "{:#?}\n{:#?}", ours, contents(redis.address()));
-    let listed = text(&ask(node.address(), "CLIENT LIST TYPE replica").expect("it answers"));
+    let listed = text(&ask(node.address(), "CLIENT LIST TYPE replica").expect("a reply"));
     assert!(listed.contains("flags=S"), "{listed}");
 }
 
 fn node_with_data() -> Node {
     let node = Node::start(&[]);
-    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut wire = Wire::connect(node.address()).expect("connect");
     for (db, words) in BEFORE {
-        wire.call(&["SELECT", db]).expect("it answers");
-        let reply = wire.call(words).expect("it answers");
+        wire.call(&["SELECT", db]).expect("a reply");
+        let reply = wire.call(words).expect("a reply");
         assert!(reply.as_error().is_none(), "{words:?}: {reply:?}");
     }
     node
@@ -61,31 +61,31 @@ fn the_newest_redis_follows() {
     let port = node.address().port().to_string();
     let Some(redis) = Redis::start_newest(&["--replicaof", "127.0.0.1", &port]) else { return };
     follows(&node, &redis);
-    // What has missed something goes on where it was.
+    // After a disconnect, the replica does a partial resync.
     let syncs = |name: &str| {
-        let said = text(&ask(redis.address(), "INFO replication").expect("it answers"));
+        let said = text(&ask(redis.address(), "INFO replication").expect("a reply"));
         said.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
     };
     let id = syncs("master_replid:");
-    ask(node.address(), "CLIENT KILL TYPE replica").expect("it answers");
+    ask(node.address(), "CLIENT KILL TYPE replica").expect("a reply");
     write(node.address(), 5);
     let ours = contents(node.address());
     let equal = wait::found(|| (contents(redis.address()) == ours).then_some(()));
     assert!(equal.is_some(), "it catches up");
     assert_eq!(syncs("master_replid:"), id);
-    assert!(node.log().contains("a replica goes on"), "{}", node.log());
+    assert!(node.log().contains("accepted a partial resync"), "{}", node.log());
 }
 
 #[test]
 fn redis_cli_fetches_a_file_that_redis_loads() {
     let node = node_with_data();
     let port = node.address().port().to_string();
-    let dir = tempfile::TempDir::new().expect("a temporary directory can be made");
+    let dir = tempfile::TempDir::new().expect("a temp directory");
     let file = dir.path().join("dump.rdb");
-    let path = file.to_str().expect("its name is text");
+    let path = file.to_str().expect("a UTF-8 path");
     run("redis-cli", &["-p", &port, "--rdb", path], "").success();
     assert!(fs::metadata(&file).expect("it was written").len() > 100);
-    let dir = dir.path().to_str().expect("its name is text");
+    let dir = dir.path().to_str().expect("a UTF-8 path");
     let redis = Redis::start(&["--dir", dir]);
     assert_eq!(contents(redis.address()), contents(node.address()));
 }
@@ -93,17 +93,17 @@ fn redis_cli_fetches_a_file_that_redis_loads() {
 #[test]
 fn who_reads_nothing_is_dropped() {
     let node = Node::start(&["--client-output-buffer-limit", "replica 1mb 0 0"]);
-    let mut deaf = Wire::connect(node.address()).expect("it listens");
-    deaf.send(b"PSYNC ? -1\r\n").expect("it listens");
+    let mut deaf = Wire::connect(node.address()).expect("connect");
+    deaf.send(b"PSYNC ? -1\r\n").expect("connect");
     let replicas = || {
         let said = text(&ask(node.address(), "INFO replication").ok()?);
         Some(said.contains("connected_slaves:1"))
     };
     wait::until("it is a replica", || replicas().filter(|is_there| *is_there));
-    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut wire = Wire::connect(node.address()).expect("connect");
     let value = "x".repeat(1 << 16);
     wait::until("it is dropped", || {
-        wire.call(&["SET", "key", &value]).expect("it answers");
+        wire.call(&["SET", "key", &value]).expect("a reply");
         replicas().filter(|is_there| !is_there)
     });
 }

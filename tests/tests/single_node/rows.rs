@@ -1,29 +1,27 @@
-//! What a client may send that is not quite a command, and what exactly comes back.
+//! Protocol test cases: malformed or unusual requests with their exact replies.
 //!
-//! The answers were taken from redis-server 7.0.15, and the same rows are put to one in the test.
+//! The replies were taken from redis-server, and the test also runs the cases against it.
 
-/// What happens to the connection behind the answer.
+/// The state of the connection after the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Then {
-    /// It goes on.
     Stays,
-    /// The server closes it.
     Closes,
 }
 
-/// What is sent, what comes back, and what then.
+/// A request, the expected reply, and the resulting connection state.
 pub type Row = (&'static [u8], &'static [u8], Then);
 
 use Then::{Closes, Stays};
 
-/// How requests are framed.
+/// RESP framing.
 pub const FRAMES: &[Row] = &[
     (b"*1\r\n$4\r\nPING\r\n", b"+PONG\r\n", Stays),
     (b"*1\r\n$4\r\nPING\r\n*1\r\n$4\r\nPING\r\n", b"+PONG\r\n+PONG\r\n", Stays),
     (b"*0\r\nPING\r\n", b"+PONG\r\n", Stays),
     (b"*-1\r\nPING\r\n", b"+PONG\r\n", Stays),
     (b"*-5\r\nPING\r\n", b"+PONG\r\n", Stays),
-    // Whatever follows a bulk's bytes is taken for its line end.
+    // The two bytes after a bulk string are skipped without being checked.
     (b"*1\r\n$4\r\nPINGxx*1\r\n$4\r\nPING\r\n", b"+PONG\r\n+PONG\r\n", Stays),
     (b"*1\r\n$0\r\n\r\n", b"-ERR unknown command ''\r\n", Stays),
     (b"*x\r\n", b"-ERR Protocol error: invalid multibulk length\r\n", Closes),
@@ -41,7 +39,7 @@ pub const FRAMES: &[Row] = &[
     (b"PING\r\n*1\r\n:4\r\n", b"+PONG\r\n-ERR Protocol error: expected '$', got ':'\r\n", Closes),
 ];
 
-/// Requests in one line, without a frame.
+/// Inline commands.
 pub const INLINE: &[Row] = &[
     (b"PING\r\n", b"+PONG\r\n", Stays),
     (b"PING\n", b"+PONG\r\n", Stays),
@@ -54,7 +52,7 @@ pub const INLINE: &[Row] = &[
     (b"ECHO 'a'b\r\n", b"-ERR Protocol error: unbalanced quotes in request\r\n", Closes),
 ];
 
-/// Commands that do not exist, and commands with too much or too little behind them.
+/// Unknown commands and wrong argument counts.
 pub const REFUSED: &[Row] = &[
     (b"foo\r\n", b"-ERR unknown command 'foo'\r\n", Stays),
     (
@@ -62,7 +60,7 @@ pub const REFUSED: &[Row] = &[
         b"-ERR unknown command 'foo', with args beginning with: 'bar' 'baz' \r\n",
         Stays,
     ),
-    // An error is one line, whatever was sent.
+    // Line breaks in the request are not echoed in the error.
     (
         b"*2\r\n$3\r\nfoo\r\n$3\r\na\r\n\r\n",
         b"-ERR unknown command 'foo', with args beginning with: 'a  ' \r\n",
@@ -77,7 +75,7 @@ pub const REFUSED: &[Row] = &[
     (b"OBJECT nope x\r\n", b"-ERR unknown subcommand 'nope'. Try OBJECT HELP.\r\n", Stays),
 ];
 
-/// Commands whose arguments make no sense.
+/// Invalid arguments.
 pub const ARGUMENTS: &[Row] = &[
     (b"SET a 1 EX\r\n", b"-ERR syntax error\r\n", Stays),
     (b"SET a 1 NX XX\r\n", b"-ERR syntax error\r\n", Stays),
@@ -119,7 +117,7 @@ pub const ARGUMENTS: &[Row] = &[
     (b"RENAME none a\r\n", b"-ERR no such key\r\n", Stays),
 ];
 
-/// Greetings and passwords, on a server without one.
+/// `HELLO`, `AUTH` and related commands on a server without a password.
 pub const GREETINGS: &[Row] = &[
     (b"HELLO 4\r\n", b"-NOPROTO unsupported protocol version\r\n", Stays),
     (b"HELLO x\r\n", b"-ERR Protocol version is not an integer or out of range\r\n", Stays),
@@ -136,12 +134,12 @@ pub const GREETINGS: &[Row] = &[
     (b"AUTH a b c\r\n", b"-ERR syntax error\r\n", Stays),
     (b"RESET\r\n", b"+RESET\r\n", Stays),
     (b"QUIT\r\nPING\r\n", b"+OK\r\n", Closes),
-    // A browser that was talked into it.
+    // Cross-protocol requests from a browser.
     (b"POST / HTTP/1.1\r\nHost: x\r\n\r\n", b"", Closes),
     (b"Host: x\r\n", b"", Closes),
 ];
 
-/// The same on a server whose password is `pw`.
+/// Requests to a server whose password is `pw`.
 pub const LOCKED: &[Row] = &[
     (b"PING\r\n", b"-NOAUTH Authentication required.\r\n", Stays),
     (b"foo\r\n", b"-ERR unknown command 'foo'\r\n", Stays),

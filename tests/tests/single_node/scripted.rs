@@ -1,5 +1,5 @@
-//! Scripts that do more than read and write keys, and what operators are shown of them and of
-//! transactions; as by redis-server.
+//! Server commands inside scripts, and how scripts and transactions appear in `MONITOR`, `SLOWLOG`
+//! and `INFO`, compared with redis-server.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use quoris_tests::node::Node;
 use quoris_tests::oracle::Redis;
 use quoris_tests::wire::{Wire, text};
 
-/// What a client says that is shown and counted.
+/// The requests whose traces and statistics are compared.
 const SAID: &[&str] = &[
     "SET a 1",
     "EVAL \"redis.call('set', KEYS[1], 'x') return redis.call('GET', KEYS[1])\" 1 a",
@@ -41,7 +41,7 @@ const SAID: &[&str] = &[
     "DISCARD",
 ];
 
-/// What both answer alike.
+/// Requests that must get the same reply from both servers.
 const ALIKE: &[&str] = &[
     "EVAL \"return #redis.call('info', 'server') > 100\" 0",
     "EVAL \"return redis.call('command', 'count') > 200\" 0",
@@ -68,7 +68,7 @@ const ALIKE: &[&str] = &[
     "EVAL \"return redis.call('config', 'get', 'maxclients')\" 0",
 ];
 
-/// What newer servers answer than the one that the test has.
+/// Requests whose expected replies are those of Redis versions newer than 7.0.
 const NEWER: &[(&str, &str)] = &[
     ("EVAL \"return redis.call('blpop', KEYS[1], 0)\" 1 none", "$-1\r\n"),
     ("EVAL \"return redis.call('wait', 0, 0)\" 0", ":0\r\n"),
@@ -77,16 +77,16 @@ const NEWER: &[(&str, &str)] = &[
 ];
 
 fn say(client: &mut Wire, line: &str) -> Reply {
-    client.send(format!("{line}\r\n").as_bytes()).expect("it is open");
-    client.reply().expect("it answers")
+    client.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
+    client.reply().expect("a reply")
 }
 
-/// Everything that a monitor is shown, without times and addresses.
+/// Returns the `MONITOR` output without times and addresses.
 fn monitored(monitor: &mut Wire) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
-        let line = text(&monitor.reply().expect("it is shown"));
-        let (head, said) = line.split_once("] ").expect("it has a head");
+        let line = text(&monitor.reply().expect("a MONITOR line"));
+        let (head, said) = line.split_once("] ").expect("a MONITOR prefix");
         if said == "\"PING\" \"end\"" {
             return lines;
         }
@@ -95,9 +95,9 @@ fn monitored(monitor: &mut Wire) -> Vec<String> {
     }
 }
 
-/// The words of the slow log, the oldest first.
+/// Returns the commands in the slow log, oldest first.
 fn slow(client: &mut Wire) -> Vec<String> {
-    let reply = client.call(&["SLOWLOG", "GET", "-1"]).expect("it answers");
+    let reply = client.call(&["SLOWLOG", "GET", "-1"]).expect("a reply");
     let entries = reply.as_slice().expect("a list").iter().rev();
     let words = entries.map(|entry| match entry.as_slice() {
         Some([_, _, _, Reply::Array(words), ..]) => {
@@ -108,9 +108,9 @@ fn slow(client: &mut Wire) -> Vec<String> {
     words.collect()
 }
 
-/// What a section counts, without times.
+/// Returns the counters of an `INFO` section without timings.
 fn counted(client: &mut Wire, section: &str) -> Vec<String> {
-    let info = text(&client.call(&["INFO", section]).expect("it answers"));
+    let info = text(&client.call(&["INFO", section]).expect("a reply"));
     let lines = info.lines().filter(|line| line.contains("stat_")).map(|line| {
         let parts = line.split(',').filter(|part| !part.starts_with("usec"));
         parts.collect::<Vec<_>>().join(",")
@@ -123,12 +123,12 @@ fn counted(client: &mut Wire, section: &str) -> Vec<String> {
 type Shown = (Vec<String>, Vec<String>, Vec<String>, Vec<String>);
 
 fn shown(address: SocketAddr) -> Shown {
-    let connect = || Wire::connect(address).expect("it listens");
+    let connect = || Wire::connect(address).expect("connect");
     let (mut client, mut monitor) = (connect(), connect());
     say(&mut client, "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 10000");
     say(&mut client, "CONFIG RESETSTAT");
     say(&mut client, "SLOWLOG RESET");
-    monitor.call(&["MONITOR"]).expect("it answers");
+    monitor.call(&["MONITOR"]).expect("a reply");
     for line in SAID {
         say(&mut client, line);
     }
@@ -152,14 +152,14 @@ fn scripts_and_transactions_are_shown_as_by_redis() {
 fn scripts_ask_the_server_what_they_may_ask_redis() {
     let debug = ["--enable-debug-command", "yes"];
     let (node, redis) = (Node::start(&debug), Redis::start(&debug));
-    let connect = |address| Wire::connect(address).expect("it listens");
+    let connect = |address| Wire::connect(address).expect("connect");
     let (mut ours, mut theirs) = (connect(node.address()), connect(redis.address()));
     for line in ALIKE {
         assert_eq!(say(&mut ours, line), say(&mut theirs, line), "{line}");
     }
     for (line, expected) in NEWER {
-        ours.send(format!("{line}\r\n").as_bytes()).expect("it is open");
-        let heard = ours.read_through(b"\r\n").expect("it answers");
+        ours.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
+        let heard = ours.read_through(b"\r\n").expect("a reply");
         assert_eq!(String::from_utf8_lossy(&heard), *expected, "{line}");
     }
 }

@@ -1,4 +1,5 @@
-//! A file that is edited between two runs of a node changes what comes, never what was.
+//! Configuration changes, at runtime or between restarts, apply to later commands and never alter
+//! the replay of earlier ones.
 
 use quoris_resp::Reply;
 use quoris_tests::node::Node;
@@ -6,16 +7,16 @@ use quoris_tests::wait;
 use quoris_tests::wire::{Wire, ask, text};
 
 fn call(node: &Node, line: &str) -> String {
-    match ask(node.address(), line).expect("it answers") {
+    match ask(node.address(), line).expect("a reply") {
         Reply::Integer(number) => number.to_string(),
         other => text(&other),
     }
 }
 
-/// Replies to a few lines on one connection, the last of which counts.
+/// Sends commands on one connection and returns the last reply.
 fn last(node: &Node, lines: &[&[&str]]) -> String {
-    let mut wire = Wire::connect(node.address()).expect("it listens");
-    let replies = lines.iter().map(|line| text(&wire.call(line).expect("it answers")));
+    let mut wire = Wire::connect(node.address()).expect("connect");
+    let replies = lines.iter().map(|line| text(&wire.call(line).expect("a reply")));
     replies.last().expect("there are lines")
 }
 
@@ -29,13 +30,13 @@ fn thresholds_take_effect_for_what_is_made_later() {
     assert_eq!(call(&node, "HSET new a 1 b 2"), "2");
     assert_eq!(call(&node, "OBJECT ENCODING new"), "hashtable");
     assert_eq!(call(&node, "OBJECT ENCODING old"), "listpack");
-    // What was set at run time is older than the file that it was started with.
+    // At startup, the configured value overrides an earlier CONFIG SET.
     assert_eq!(call(&node, "CONFIG SET hash-max-listpack-entries 7"), "OK");
     node.kill();
     node.restart();
     assert_eq!(call(&node, "HSET last a 1 b 2"), "2");
     assert_eq!(call(&node, "OBJECT ENCODING last"), "hashtable");
-    // The file no longer speaks of it.
+    // Without the directive, the last replicated value stays in effect.
     node.kill();
     node.set_arguments(&[]);
     node.restart();
@@ -50,7 +51,7 @@ fn fewer_databases_never_hide_keys_or_stop_a_replay() {
     node.kill();
     node.set_arguments(&["--databases", "4"]);
     node.restart();
-    wait::until("it has been told that it cannot be", || {
+    wait::until("the rejected change is logged", || {
         node.log().contains("databases").then_some(())
     });
     assert_eq!(last(&node, &[&["SELECT", "18"], &["GET", "key"]]), "here");
@@ -69,7 +70,7 @@ fn fewer_databases_never_hide_keys_or_stop_a_replay() {
 fn an_encoding_limit_can_be_set_inside_a_transaction() {
     let mut node = Node::start(&[]);
     assert_eq!(call(&node, "ACL SETUSER limited on nopass ~* +@all -@admin +config"), "OK");
-    let mut wire = Wire::connect(node.address()).expect("it listens");
+    let mut wire = Wire::connect(node.address()).expect("connect");
     for line in [
         "AUTH limited any",
         "MULTI",
@@ -79,9 +80,9 @@ fn an_encoding_limit_can_be_set_inside_a_transaction() {
         "CONFIG GET hash-max-listpack-entries",
         "HSET after a 1 b 2",
     ] {
-        wire.call(&line.split(' ').collect::<Vec<_>>()).expect("it answers");
+        wire.call(&line.split(' ').collect::<Vec<_>>()).expect("a reply");
     }
-    let replies = wire.call(&["EXEC"]).expect("it answers");
+    let replies = wire.call(&["EXEC"]).expect("a reply");
     let replies = replies.as_slice().expect("EXEC returns an array");
     assert_eq!(text(&replies[1]), "OK");
     assert!(text(&replies[2]).starts_with("ERR CONFIG SET failed"), "{replies:?}");

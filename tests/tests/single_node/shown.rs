@@ -1,5 +1,5 @@
-//! What operators are shown of clients that wait: `MONITOR` when they begin to, `SLOWLOG` when they
-//! have been served, and the counters of `INFO` one call; as by redis-server.
+//! How blocked commands are observed, compared with redis-server: `MONITOR` shows them when they
+//! block, `SLOWLOG` when they are served, and `INFO` counts them once.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use quoris_tests::oracle::Redis;
 use quoris_tests::wait;
 use quoris_tests::wire::{Wire, text};
 
-/// Who waits for what, and how somebody else serves it.
+/// A blocking command, and the command that serves it.
 const SERVED: &[(&str, &str)] = &[
     ("BLPOP l m 0", "RPUSH m a"),
     ("BRPOP l 0", "LPUSH l a"),
@@ -24,11 +24,11 @@ const SERVED: &[(&str, &str)] = &[
     ("XREADGROUP GROUP g c BLOCK 0 STREAMS t >", "XADD t 2-1 f v"),
 ];
 
-/// A request that waits for nothing, and one whose wait is ended.
+/// A request that does not block, and one that is ended by `CLIENT UNBLOCK`.
 const IN_BETWEEN: &str = "XREAD BLOCK 0 STREAMS s 0";
 const UNSERVED: &str = "BLPOP nothing 0";
 
-/// What the test itself says beside that.
+/// The test's own control commands, which are not compared.
 const OPERATOR: [&str; 5] = ["CLIENT", "CONFIG", "INFO", "MONITOR", "SLOWLOG"];
 
 fn words(line: &str) -> Vec<&str> {
@@ -36,26 +36,26 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 fn blocked(control: &mut Wire) -> String {
-    let info = text(&control.call(&["INFO", "clients"]).expect("it answers"));
+    let info = text(&control.call(&["INFO", "clients"]).expect("a reply"));
     let (_, behind) = info.split_once("blocked_clients:").expect("it is counted");
     behind.lines().next().expect("it is a number").to_owned()
 }
 
-/// Lets one wait and another end that.
+/// Blocks `client` on `line`, then unblocks it by sending `end` on the control connection.
 fn play(client: &mut Wire, control: &mut Wire, line: &str, end: &[&str]) {
-    client.send(format!("{line}\r\n").as_bytes()).expect("it is open");
-    wait::until("it waits", || (blocked(control) == "1").then_some(()));
-    control.call(end).expect("it answers");
-    client.reply().expect("it is served");
+    client.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
+    wait::until("the client is blocked", || (blocked(control) == "1").then_some(()));
+    control.call(end).expect("a reply");
+    client.reply().expect("a reply");
 }
 
-/// Everything that a monitor is shown, without times and addresses.
+/// Returns the `MONITOR` output without times and addresses.
 fn monitored(monitor: &mut Wire) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
-        let line = text(&monitor.reply().expect("it is shown"));
-        let (head, said) = line.split_once("] ").expect("it has a head");
-        let db = head.split_once('[').expect("it has a head").1.split(' ').next();
+        let line = text(&monitor.reply().expect("a MONITOR line"));
+        let (head, said) = line.split_once("] ").expect("a MONITOR prefix");
+        let db = head.split_once('[').expect("a MONITOR prefix").1.split(' ').next();
         if said == "\"PING\" \"end\"" {
             return lines;
         }
@@ -65,23 +65,23 @@ fn monitored(monitor: &mut Wire) -> Vec<String> {
     }
 }
 
-/// The words of the slow log, the oldest first.
+/// Returns the commands in the slow log, oldest first.
 fn slow(control: &mut Wire) -> Vec<Vec<String>> {
-    let reply = control.call(&["SLOWLOG", "GET", "-1"]).expect("it answers");
+    let reply = control.call(&["SLOWLOG", "GET", "-1"]).expect("a reply");
     let entries = reply.as_slice().expect("a list").iter().rev();
     let words = entries.map(|entry| match entry.as_slice() {
         Some([_, _, _, Reply::Array(words), ..]) => words.iter().map(text).collect::<Vec<_>>(),
         _ => panic!("no entry: {entry:?}"),
     });
-    // 7.0 logs one who was told to wait no longer, having forgotten the words.
+    // Redis 7.0 logs a command ended by CLIENT UNBLOCK without its arguments.
     let is_told =
         |words: &Vec<String>| words.first().is_some_and(|name| !OPERATOR.contains(&name.as_str()));
     words.filter(is_told).collect()
 }
 
-/// How often each command that may wait was called.
+/// Returns the call counts of the blocking commands.
 fn calls(control: &mut Wire) -> Vec<String> {
-    let info = text(&control.call(&["INFO", "commandstats"]).expect("it answers"));
+    let info = text(&control.call(&["INFO", "commandstats"]).expect("a reply"));
     let waits = |line: &&str| line.starts_with("cmdstat_b") || line.starts_with("cmdstat_xread");
     let lines = info.lines().filter(waits);
     let calls = lines.map(|line| line.split(',').next().expect("split gives one").to_owned());
@@ -93,22 +93,22 @@ fn calls(control: &mut Wire) -> Vec<String> {
 type Shown = (Vec<String>, Vec<Vec<String>>, Vec<String>);
 
 fn shown(address: SocketAddr) -> Shown {
-    let connect = || Wire::connect(address).expect("it listens");
+    let connect = || Wire::connect(address).expect("connect");
     let (mut control, mut client, mut monitor) = (connect(), connect(), connect());
-    let own = client.call(&["CLIENT", "ID"]).expect("it answers").as_integer().expect("an id");
-    control.call(&words("CONFIG SET slowlog-log-slower-than 0")).expect("it answers");
-    control.call(&words("CONFIG SET slowlog-max-len 10000")).expect("it answers");
-    control.call(&words("XGROUP CREATE t g $ MKSTREAM")).expect("it answers");
-    control.call(&words("XADD ready 5-1 f v")).expect("it answers");
-    control.call(&words("CONFIG RESETSTAT")).expect("it answers");
-    control.call(&words("SLOWLOG RESET")).expect("it answers");
-    monitor.call(&["MONITOR"]).expect("it answers");
+    let own = client.call(&["CLIENT", "ID"]).expect("a reply").as_integer().expect("an id");
+    control.call(&words("CONFIG SET slowlog-log-slower-than 0")).expect("a reply");
+    control.call(&words("CONFIG SET slowlog-max-len 10000")).expect("a reply");
+    control.call(&words("XGROUP CREATE t g $ MKSTREAM")).expect("a reply");
+    control.call(&words("XADD ready 5-1 f v")).expect("a reply");
+    control.call(&words("CONFIG RESETSTAT")).expect("a reply");
+    control.call(&words("SLOWLOG RESET")).expect("a reply");
+    monitor.call(&["MONITOR"]).expect("a reply");
     for (line, serve) in SERVED {
         play(&mut client, &mut control, line, &words(serve));
     }
-    client.call(&words(IN_BETWEEN)).expect("it answers");
+    client.call(&words(IN_BETWEEN)).expect("a reply");
     play(&mut client, &mut control, UNSERVED, &["CLIENT", "UNBLOCK", &own.to_string()]);
-    control.call(&["PING", "end"]).expect("it answers");
+    control.call(&["PING", "end"]).expect("a reply");
     (monitored(&mut monitor), slow(&mut control), calls(&mut control))
 }
 

@@ -1,4 +1,4 @@
-//! Redis's own tools, as Debian ships them.
+//! Compatibility with redis-cli and redis-benchmark.
 
 use quoris_resp::encode_command;
 use quoris_tests::node::Node;
@@ -36,7 +36,7 @@ fn a_file_of_requests_is_taken_as_it_is() {
     let requests = String::from_utf8(requests).expect("digits are text");
     let said = run("redis-cli", &["-p", &port_of(&node), "--pipe"], &requests).success();
     assert!(said.contains("errors: 0, replies: 500"), "{said}");
-    assert_eq!(text(&ask(node.address(), "GET key499").expect("it answers")), "499");
+    assert_eq!(text(&ask(node.address(), "GET key499").expect("a reply")), "499");
 }
 
 #[test]
@@ -79,5 +79,5 @@ fn redis_benchmark_finds_every_command_it_knows() {
         let line = said.lines().find(|line| line.starts_with(name) && line.contains("per second"));
         assert!(line.is_some(), "{name}: {said}");
     }
-    assert_eq!(text(&ask(node.address(), "TYPE mylist").expect("it answers")), "list");
+    assert_eq!(text(&ask(node.address(), "TYPE mylist").expect("a reply")), "list");
 }

@@ -1,8 +1,8 @@
-//! Clients that wait for lists, sorted sets and streams: who is served what and in which order,
-//! compared with redis-server on random requests of several connections.
+//! Differential test of blocking list, sorted set and stream commands: random requests on several
+//! connections must serve the same clients with the same data as redis-server.
 //!
-//! One request is sent at a time. Then the connections settle: each has its reply, or is counted
-//! among the blocked clients of the server.
+//! Requests are sent one at a time. After each, the test waits until every connection has its reply
+//! or is counted as blocked.
 
 use std::net::SocketAddr;
 
@@ -14,10 +14,10 @@ use quoris_tests::wire::{Wire, text};
 const CONNECTIONS: usize = 6;
 const STEPS: usize = 60;
 const SEEDS: u64 = 25;
-/// So many that only a fault reaches it.
+/// High enough that only a real failure reaches it.
 const LOOKS_MAX: usize = 100_000;
 
-/// Requests; `#` stands for a number that grows, `%` for the connection's own.
+/// Request templates: `#` is an increasing number, and `%` is the connection's index.
 const REQUESTS: &[&str] = &[
     "XADD s # f v",
     "XADD s # f v",
@@ -56,7 +56,7 @@ const REQUESTS: &[&str] = &[
     "BZPOPMIN z 0",
 ];
 
-/// Steps of a linear congruential generator.
+/// A linear congruential generator.
 struct Random(u64);
 
 impl Random {
@@ -67,7 +67,6 @@ impl Random {
     }
 }
 
-/// A connection, which may have a request without a reply.
 struct Connection {
     wire: Wire,
     id: String,
@@ -82,7 +81,7 @@ impl Connection {
     }
 }
 
-/// What happens on a server: which connection got which reply, step by step.
+/// The connections to one server, and a transcript of their requests and replies.
 struct Scene {
     control: Wire,
     connections: Vec<Connection>,
@@ -93,16 +92,16 @@ struct Scene {
 impl Scene {
     fn new(address: SocketAddr) -> Scene {
         let mut control = Wire::connect(address).expect("the server listens");
-        control.call(&["FLUSHALL"]).expect("it answers");
+        control.call(&["FLUSHALL"]).expect("a reply");
         for group in ["g", "h"] {
             let create = ["XGROUP", "CREATE", "t", group, "0", "MKSTREAM"];
-            control.call(&create).expect("it answers");
+            control.call(&create).expect("a reply");
         }
         let connections = (0..CONNECTIONS).map(|_| Connection::open(address)).collect();
         Scene { control, connections, number: 1, told: Vec::new() }
     }
 
-    /// A connection says something. One that waits is told to stop instead.
+    /// Sends `request` on connection `at`, or unblocks the connection if it is blocked.
     fn step(&mut self, at: usize, request: &str, with_error: bool) {
         let own = self.connections[at].id.clone();
         if self.connections[at].waits {
@@ -124,29 +123,29 @@ impl Scene {
         self.settle();
     }
 
-    /// Sends a line, and waits until it has been answered or waits.
+    /// Sends one command and waits until it is answered or blocked.
     fn say(&mut self, at: usize, line: &str) {
         self.number += 1;
         let line = line.replace('#', &self.number.to_string()).replace('%', &at.to_string());
         self.told.push(format!("{at} says {line}"));
-        self.connections[at].wire.send(format!("{line}\r\n").as_bytes()).expect("it is open");
+        self.connections[at].wire.send(format!("{line}\r\n").as_bytes()).expect("an open connection");
         self.connections[at].waits = true;
         self.settle();
     }
 
-    /// Until every connection has its reply or is blocked. On the way through the log behind it,
-    /// two writes see to it that what a write leads to has happened.
+    /// Waits until every connection has its reply or is blocked. Two writes through the log first
+    /// ensure that the follow-up effects of earlier writes have been applied.
     fn settle(&mut self) {
         for _ in 0..2 {
-            self.control.call(&["SET", "control", "x"]).expect("it answers");
+            self.control.call(&["SET", "control", "x"]).expect("a reply");
         }
-        // Asking takes its time: there is no need to sleep in between.
+        // Each poll is a round trip, so no sleep is needed.
         let is_settled = (0..LOOKS_MAX).any(|_| self.is_settled());
-        assert!(is_settled, "something is under way for ever: {:?}", self.told);
+        assert!(is_settled, "the server did not become quiescent: {:?}", self.told);
     }
 
     fn is_settled(&mut self) -> bool {
-        let info = text(&self.control.call(&["INFO", "clients"]).expect("it answers"));
+        let info = text(&self.control.call(&["INFO", "clients"]).expect("a reply"));
         let (_, behind) = info.split_once("blocked_clients:").expect("it is counted");
         let blocked = behind.lines().next().expect("it is a number").parse::<usize>();
         self.receive();
@@ -156,7 +155,7 @@ impl Scene {
 
     fn receive(&mut self) {
         for (at, connection) in self.connections.iter_mut().enumerate() {
-            if let Some(reply) = connection.wire.reply_if_there().expect("it is open") {
+            if let Some(reply) = connection.wire.reply_if_there().expect("an open connection") {
                 connection.waits = false;
                 self.told.push(format!("{at} gets {reply:?}"));
             }
@@ -164,7 +163,7 @@ impl Scene {
     }
 }
 
-/// The same steps on both: a connection that waits on one waits on the other.
+/// Runs the same random steps on both servers and compares the transcripts.
 fn compare(ours: SocketAddr, redis: SocketAddr, seed: u64) {
     let mut random = Random(seed);
     let (mut ours, mut redis) = (Scene::new(ours), Scene::new(redis));
@@ -173,7 +172,7 @@ fn compare(ours: SocketAddr, redis: SocketAddr, seed: u64) {
         let with_error = random.below(2) == 0;
         for scene in [&mut ours, &mut redis] {
             scene.step(at, request, with_error);
-            // Replies of one step come in any order.
+            // The replies within one step can arrive in any order.
             scene.told.sort();
         }
         assert_eq!(ours.told, redis.told, "seed {seed}");

@@ -1,11 +1,11 @@
-//! Who gives and who takes, for every measure and weight.
+//! Tests of the migration planner with different costs and weights.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::view::{SLOT_COUNT, slot_count, slot_ranges};
 
-/// Runs of slots, and who owns them, up to the last slot.
+/// Builds an owner table from `(exclusive end, owner)` runs that cover all slots.
 fn owners(runs: &[(usize, usize)]) -> Owners {
     let mut owners = Vec::new();
     for (end, owner) in runs {
@@ -24,7 +24,7 @@ fn after(owners: &Owners, moves: &[Move]) -> Owners {
     for Move { from, to, slots } in moves {
         for (first, last) in slots {
             for owner in &mut after[usize::from(*first)..=usize::from(*last)] {
-                assert_eq!(owner.replace(*to), Some(*from), "a shard gives what it has");
+                assert_eq!(owner.replace(*to), Some(*from), "the source owns the slot");
             }
         }
     }
@@ -101,8 +101,7 @@ fn named_slots_move_from_whoever_has_them() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// However the slots lie, every shard ends at its share, and not a slot more moves than some
-    /// shard has too many.
+    /// For any initial layout, every shard ends up with its share, and only surplus slots move.
     #[test]
     fn nothing_moves_in_vain(
         cuts in prop::collection::vec((0..SLOT_COUNT, 0..5_usize), 0..40),

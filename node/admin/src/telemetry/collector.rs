@@ -1,4 +1,4 @@
-//! A collector, as HTTP reaches it.
+//! HTTP client for an OTLP collector.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,25 +12,22 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The port of OTLP by HTTP.
+/// The standard OTLP/HTTP port.
 const PORT: u16 = 4318;
 
-/// How long the collector may take for a request.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// As much of an answer is read.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// Where it is.
 pub(super) struct Collector {
     /// `host:port`.
     address: String,
-    /// What stands before the paths of OTLP.
+    /// Path prefix for the OTLP paths such as `/v1/logs`.
     prefix: String,
 }
 
 impl Collector {
-    /// The one at `http://host[:port][/path]`.
+    /// Parses an endpoint of the form `http://host[:port][/path]`.
     pub(super) fn at(endpoint: &str) -> Self {
         let rest = endpoint.strip_prefix("http://").unwrap_or(endpoint);
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -39,20 +36,20 @@ impl Collector {
         Collector { address, prefix: path.trim_end_matches('/').to_owned() }
     }
 
-    /// Sends it JSON.
+    /// Posts `json` to `path`. The error is a message for the log.
     pub(super) async fn post(&self, path: &str, json: String) -> Result<(), String> {
         match timeout(PATIENCE, self.exchange(path, json)).await {
             Ok(Ok(status)) if status.is_success() => Ok(()),
-            Ok(Ok(status)) => Err(format!("it answers {path} with {status}")),
+            Ok(Ok(status)) => Err(format!("{path} returned {status}")),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("it does not answer".to_owned()),
+            Err(_) => Err("request timed out".to_owned()),
         }
     }
 
     async fn exchange(&self, path: &str, json: String) -> anyhow::Result<StatusCode> {
         let stream = TcpStream::connect(&self.address).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // It ends with the request, or fails as that does.
+        // The task ends with the request, which also reports its errors.
         tokio::spawn(connection);
         let request = Request::post(format!("{}{path}", self.prefix))
             .header(HOST, &self.address)
@@ -60,7 +57,7 @@ impl Collector {
             .body(Full::new(Bytes::from(json)))?;
         let answer = sender.send_request(request).await?;
         let status = answer.status();
-        // Why it refuses is in the collector's own log.
+        // Discard the body. The collector logs its own reasons for a rejection.
         let _ = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
         Ok(status)
     }

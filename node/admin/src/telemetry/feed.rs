@@ -1,44 +1,41 @@
-//! What waits to be sent to the collector.
+//! Bounded queue of log records and traces that await export.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quoris_gateway::observe::traces::Trace;
 
-/// So many log lines, and as many traces, wait at most.
+/// Limit on queued log records, and separately on queued traces.
 const WAITING_MAX: usize = 8192;
 
-/// A line of the log.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// When it was written, in nanoseconds since the Unix epoch.
+    /// Nanoseconds since the Unix epoch.
     pub time_ns: u64,
     /// `ERROR` to `TRACE`.
     pub level: &'static str,
-    /// The module that wrote it.
+    /// The module that logged the record.
     pub target: &'static str,
-    /// What it says.
+    /// The log message.
     pub text: String,
-    /// What it names, and whose node it is.
+    /// Structured fields, including those that identify the node.
     pub fields: Vec<(&'static str, String)>,
 }
 
-/// Where nodes and their logs leave what is to be sent. Cheap to clone.
+/// Hands log records and traces from any thread to the exporter. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Feed(Arc<Mutex<Waiting>>);
 
-/// What is to be sent.
+/// The contents of an [`ExportQueue`].
 #[derive(Debug, Default)]
 pub struct Waiting {
-    /// Lines of the log.
     pub lines: Vec<Line>,
-    /// Commands.
     pub traces: Vec<Trace>,
-    /// How many there was no room for.
+    /// Number of records and traces dropped because the queue was full.
     pub lost: u64,
 }
 
 impl Feed {
-    /// Takes a line of the log.
+    /// Queues a log record, or drops it if the queue is full.
     pub fn line(&self, line: Line) {
         let mut waiting = self.lock();
         if waiting.lines.len() < WAITING_MAX {
@@ -48,7 +45,7 @@ impl Feed {
         }
     }
 
-    /// Takes what is told of a command.
+    /// Queues a command trace, or drops it if the queue is full.
     pub fn trace(&self, trace: Trace) {
         let mut waiting = self.lock();
         if waiting.traces.len() < WAITING_MAX {
@@ -58,7 +55,7 @@ impl Feed {
         }
     }
 
-    /// Everything that waits.
+    /// Removes and returns everything that is queued.
     pub fn take(&self) -> Waiting {
         std::mem::take(&mut self.lock())
     }

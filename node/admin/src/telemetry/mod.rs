@@ -1,13 +1,13 @@
-//! Tells a collector of OpenTelemetry how the process is doing: metrics, logs and traces.
+//! Exports metrics, logs and traces to an OpenTelemetry collector.
 //!
 //! ```text
-//! nodes ── traces ──┐
-//! logs ─── lines ───┴► Feed ──► a thread ──► POST /v1/traces /v1/logs /v1/metrics
-//!                        metrics ──┘ asked of the nodes, as for Prometheus
+//! nodes ── traces ───┐
+//! logs ─── records ──┴► ExportQueue ──► exporter thread ──► POST /v1/traces /v1/logs /v1/metrics
+//!                                          metrics ──┘ polled from the nodes, as for Prometheus
 //! ```
 //!
-//! It speaks OTLP by HTTP in its JSON form, which every collector takes. Nobody ever waits for the
-//! collector: what it does not take in time is lost, and how much that was is logged.
+//! The protocol is OTLP/HTTP with JSON encoding. Nodes never wait for the collector: data that it
+//! does not accept in time is dropped, and the loss is logged.
 
 mod collector;
 mod feed;
@@ -26,51 +26,51 @@ use self::collector::Collector;
 pub use self::feed::{Feed, Line, Waiting};
 use crate::board::{Board, Told};
 
-/// How long lines and traces wait for more.
+/// Interval between exports of logs and traces.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Every so many periods, the nodes are asked for their metrics.
+/// Metrics are exported once in this many export intervals.
 const METRICS_EVERY: u32 = 15;
 
-/// Who speaks, and how it knows time and makes up names.
+/// Identifies the exporting process and supplies its clock and randomness.
 #[derive(Clone, Debug)]
 pub struct Origin {
-    /// The release.
+    /// The `service.version` attribute.
     pub version: &'static str,
-    /// What tells this process from others: `host:port`.
+    /// The `service.instance.id` attribute, as `host:port`.
     pub instance: String,
-    /// The time of day in microseconds.
+    /// Returns the Unix time in microseconds.
     pub unix_us: fn() -> u64,
-    /// Random bytes.
+    /// Returns random bytes for trace and span IDs.
     pub secret: fn() -> [u8; 20],
 }
 
-/// The thread that tells.
+/// Handle to the exporter thread.
 pub struct Telling {
     thread: JoinHandle<()>,
     stop: oneshot::Sender<()>,
 }
 
 impl Telling {
-    /// Sends what is left, if that goes quickly, and ends.
+    /// Exports the queued logs and traces, subject to the request timeout, and joins the thread.
     pub fn finish(self) {
-        // If it has ended already, there is nothing to wait for.
+        // Both calls fail only if the thread has already ended.
         let _ = self.stop.send(());
         let _ = self.thread.join();
     }
 }
 
-/// The name of this machine.
+/// Returns the host name, or an empty string if it cannot be read.
 pub fn host_name() -> String {
     let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim().to_owned()
 }
 
-/// Begins to tell the collector at `endpoint`, from a thread of its own.
+/// Starts a thread that exports to the collector at `endpoint`.
 ///
 /// # Errors
-/// If the system gives no thread.
-#[expect(clippy::disallowed_methods, reason = "nothing of this may hold up a node")]
+/// Fails if the runtime or the thread cannot be created.
+#[expect(clippy::disallowed_methods, reason = "a separate thread keeps this work off the node threads")]
 pub fn tell(endpoint: &str, origin: Origin, feed: Feed, board: Board) -> io::Result<Telling> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (stop, stopped) = oneshot::channel();
@@ -88,7 +88,7 @@ struct Teller {
     feed: Feed,
     board: Board,
     started_ns: u64,
-    /// Why the collector took nothing the last time, if it did not.
+    /// The error of the previous request, if it failed.
     fails: Option<String>,
 }
 
@@ -106,7 +106,7 @@ impl Teller {
             if is_last {
                 return;
             }
-            // A node that is only starting has none yet.
+            // Nodes that are still starting have no metrics, so retry at the next tick.
             if until_metrics > 0 {
                 until_metrics -= 1;
             } else if self.tell_metrics().await {
@@ -118,7 +118,7 @@ impl Teller {
     async fn tell_waiting(&mut self) {
         let Waiting { lines, traces, lost } = self.feed.take();
         if lost > 0 {
-            tracing::warn!("{lost} log lines and traces were more than the collector takes");
+            tracing::warn!(dropped = lost, "telemetry queue overflowed; dropped log records and traces");
         }
         if !lines.is_empty() {
             self.post("/v1/logs", &otlp::logs(&self.origin, lines)).await;
@@ -128,7 +128,7 @@ impl Teller {
         }
     }
 
-    /// False if there is nothing to tell.
+    /// Returns `false` if no node provided metrics.
     async fn tell_metrics(&mut self) -> bool {
         let told = self.board.metrics(None).await;
         let nodes = told.into_iter().filter_map(|(port, told)| match told {
@@ -144,16 +144,16 @@ impl Teller {
         true
     }
 
-    /// Whether the collector answers is logged when that changes.
+    /// Sends one request. Logs only changes between success and failure, or of the error.
     async fn post(&mut self, path: &str, content: &Value) {
         match self.collector.post(path, content.to_string()).await {
             Ok(()) if self.fails.take().is_some() => {
-                tracing::info!("{} takes metrics, logs and traces again", self.collector);
+                tracing::info!(collector = %self.collector, "telemetry export recovered");
             }
             Ok(()) => {}
             Err(why) => {
                 if self.fails.as_ref() != Some(&why) {
-                    tracing::warn!("metrics, logs and traces are lost: {}: {why}", self.collector);
+                    tracing::warn!(collector = %self.collector, error = %why, "failed to export telemetry");
                 }
                 self.fails = Some(why);
             }

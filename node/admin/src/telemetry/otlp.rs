@@ -1,4 +1,4 @@
-//! OTLP in its JSON form: numbers of 64 bits are strings, and ids are hexadecimal.
+//! OTLP JSON encoding. It represents 64-bit integers as strings and IDs in hexadecimal.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 
 use super::{Line, Origin};
 
-/// Counters and histograms begin with the process and go on.
+/// Aggregation temporality: counters and histograms accumulate from process start.
 const CUMULATIVE: u8 = 2;
-/// Kinds of spans.
+/// Span kinds.
 const INTERNAL: u8 = 1;
 const SERVER: u8 = 2;
 const CLIENT: u8 = 3;
 
-/// What `POST /v1/logs` takes.
+/// Builds the body of `POST /v1/logs`.
 pub(super) fn logs(origin: &Origin, lines: Vec<Line>) -> Value {
     let records = lines.into_iter().map(|line| {
         let target = std::iter::once(("target", line.target.to_owned()));
@@ -42,13 +42,13 @@ fn severity(level: &str) -> u8 {
     }
 }
 
-/// What `POST /v1/traces` takes.
+/// Builds the body of `POST /v1/traces`.
 pub(super) fn traces(origin: &Origin, traces: Vec<Trace>) -> Value {
     let spans = traces.into_iter().flat_map(|trace| spans(origin, trace));
     envelope(origin, "resourceSpans", "scopeSpans", "spans", &spans.collect::<Vec<_>>())
 }
 
-/// A command, and behind it the steps of its way.
+/// Returns the span of a command, followed by a child span for each stage.
 fn spans(origin: &Origin, trace: Trace) -> Vec<Value> {
     let id = || hex(&(origin.secret)()[..8]);
     let (trace_id, parent) = match trace.parent {
@@ -88,7 +88,7 @@ fn spans(origin: &Origin, trace: Trace) -> Vec<Value> {
     spans
 }
 
-/// What `POST /v1/metrics` takes.
+/// Builds the body of `POST /v1/metrics`.
 pub(super) fn metrics(
     origin: &Origin,
     started_ns: u64,
@@ -148,7 +148,7 @@ fn point(value: Found) -> Value {
     }
 }
 
-/// Everything is said by somebody.
+/// Wraps `items` in the resource and scope objects that every OTLP request has.
 fn envelope(origin: &Origin, by: &str, within: &str, what: &str, items: &[Value]) -> Value {
     let resource = attributes([
         ("service.name", "quoris".to_owned()),
@@ -172,7 +172,7 @@ fn attributes<I: IntoIterator<Item = (&'static str, String)>>(facts: I) -> Value
 fn hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 * bytes.len());
     for byte in bytes {
-        write!(text, "{byte:02x}").expect("a string takes everything");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
     }
     text
 }

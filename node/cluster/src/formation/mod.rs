@@ -1,36 +1,34 @@
-//! Which cluster this node belongs to, and how it came to belong to it.
+//! The durable record of which cluster this node belongs to.
 //!
-//! A fresh node is alone: a cluster of one shard of one node, described by
-//! [`Plan::alone`] with names derived from the node's own. `CLUSTER FORM` gives
-//! it a plan of several nodes, which is kept in `<dir>/formation`, a file for
-//! the owner's eyes only, because the plan holds the secret of the bus:
+//! A new node is standalone: a cluster with one shard and one member, described by
+//! [`Plan::single_node`] with IDs derived from the node ID. `CLUSTER FORM` gives it a multi-node
+//! plan, which is stored in `<dir>/formation`. Only the owner can read that file, because the plan
+//! contains the cluster bus secret:
 //!
 //! ```text
 //! {"format": 1, "stage": "accepted" | "formed" | "left", "plan": {…}}
 //! ```
 //!
-//! The way from one to the other survives a crash at any point:
+//! The transition is crash-safe at every point:
 //!
 //! ```text
-//! (no file)   alone. Nothing has happened.
-//! accepted    the plan counts. Whatever the groups of the lonely node have
-//!             left behind is wiped at the next start, before a group starts;
-//!             a wipe that a crash interrupts is begun again.
-//! formed      there is nothing of the old groups left. What is on the disk
-//!             now belongs to the groups of the plan.
+//! (no file)   Standalone.
+//! accepted    The plan is in effect. The next start wipes the standalone Raft
+//!             groups before it starts any group. An interrupted wipe is repeated.
+//! formed      The standalone groups are gone. Everything on disk belongs to the
+//!             groups of the plan.
 //! ```
 //!
-//! What remains to be done is founding the groups, which [`super::founding`]
-//! repeats until it is done. A node that joins a cluster that runs gets a plan of
-//! that as it is, with itself as the *guest*; it founds nothing but a shard that
-//! begins with it.
+//! The remaining step is to bootstrap the groups, which [`super::bootstrap`] retries until it
+//! succeeds. A node that joins a running cluster receives a plan of that cluster with itself as the
+//! *invitee*. It bootstraps a group only if it is the first member of a new shard.
 //!
-//! The way back is open to nodes that were removed from their cluster:
+//! A node that was removed from its cluster can be reset:
 //!
 //! ```text
-//! left        the node begins anew under another name. Everything that it has is
-//!             wiped at the next start, its identity last but this file.
-//! (no file)   alone, as on the first day.
+//! left        The next start wipes all state, gives the node a new ID and
+//!             finally deletes this file.
+//! (no file)   Standalone again.
 //! ```
 
 mod detached;
@@ -53,50 +51,45 @@ use sha2::{Digest, Sha256};
 
 const FILE: &str = "formation";
 const FORMAT: u32 = 1;
-/// Where the newest topology that this node has seen is kept in the metadata.
+/// Metadata key of the newest topology that this node has seen.
 const SEEN: &[u8] = b"cluster/topology";
-/// Under which address the node last had itself recorded.
+/// Metadata key of the configured address at the time the topology was last up to date.
 const LOCAL: &[u8] = b"node/local-address";
-/// What the groups have in the metadata, and what was derived from it.
+/// Metadata prefixes of the Raft groups and of the state derived from them.
 const WIPED: [&[u8]; 2] = [b"raft/", b"cluster/"];
-/// What the node itself has there, beside those.
+/// Metadata prefix of the node's own state.
 const OWN: &[u8] = b"node/";
-/// What a node that was never formed proves to peers, which it has once it invites some.
+/// Metadata key of a standalone node's bus secret, which it shares with the nodes that it invites.
 const SECRET: &[u8] = b"node/secret";
-/// Whether the cluster has removed this node.
+/// Metadata key that is present if the cluster has removed this node.
 const REMOVED: &[u8] = b"cluster/removed";
-/// The cluster that expects a member at the address of this standalone node.
+/// Metadata key of the cluster that expects a member at this standalone node's address.
 const CLAIM: &[u8] = b"cluster/claim";
 
-/// Why a node does not know what it belongs to.
+/// An error loading or changing the formation state.
 #[derive(Debug, thiserror::Error)]
 pub enum FormationError {
-    /// The operating system refused.
     #[error("{path}: cannot {action}: {source}; check the directory's permissions and device", path = path.display())]
     Io {
-        /// What was attempted, as a verb phrase.
+        /// The attempted operation, as a verb phrase.
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The operating system's answer.
         source: io::Error,
     },
     /// The metadata could not be read or changed.
     #[error(transparent)]
     Meta(#[from] MetaError),
-    /// The node could not be given another name.
+    /// The node could not be given a new ID.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The file is not what this program writes.
-    #[error("{path}: {problem}; restore it from a backup, or empty the data directory and let the node join anew", path = path.display())]
+    /// The formation file is missing, malformed or belongs to another node.
+    #[error("{path}: {problem}; restore it from a backup, or empty the data directory and add the node again", path = path.display())]
     Corrupt {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         problem: String,
     },
-    /// The node cannot describe itself.
-    #[error("the address of this node: {0}; check port, cluster-port and cluster-announce-*")]
+    /// The node's configured address is invalid.
+    #[error("invalid node address: {0}; check port, cluster-port and cluster-announce-*")]
     Address(PlanError),
 }
 
@@ -116,7 +109,7 @@ struct Record {
     plan: Plan,
 }
 
-/// The plan of this node's cluster, and its own place in it.
+/// The plan of this node's cluster and the node's role in it.
 #[derive(Clone, Debug)]
 pub struct Formation {
     me: NodeId,
@@ -127,12 +120,12 @@ pub struct Formation {
 }
 
 impl Formation {
-    /// What this node belongs to. Finishes what a crash has interrupted, so it
-    /// is to be called before any group starts. `address` describes a node that
-    /// is alone; `secret` comes before the plan's, or the node's own.
+    /// Loads the formation state and completes any interrupted transition. Must be called before
+    /// any Raft group starts. `address` is the node's configured address. `secret`, if given,
+    /// overrides the plan's or the node's own bus secret.
     ///
     /// # Errors
-    /// One line that names the file and says what to do; see [`FormationError`].
+    /// Returns a [`FormationError`], whose message names the file and the remedy.
     pub fn load(
         shared_disk: &Arc<dyn Disk>,
         meta: &dyn Meta,
@@ -172,7 +165,7 @@ impl Formation {
                 store_claim(meta, None)?;
             }
             wipe(disk, meta, data)?;
-            // The plan was made for a node that thinks that it is there.
+            // The plan's entry for this node corresponds to the current configured address.
             remember_local_address(meta, address)?;
             meta.flush()?;
             record.stage = Stage::Formed;
@@ -184,7 +177,7 @@ impl Formation {
         Ok(Self { me, plan: record.plan, is_alone: false, secret, preserved_writes })
     }
 
-    /// This node.
+    /// Returns this node's ID.
     pub fn me(&self) -> NodeId {
         self.me
     }
@@ -194,12 +187,12 @@ impl Formation {
         self.preserved_writes.as_deref()
     }
 
-    /// The plan that the cluster was formed by.
+    /// Returns the plan by which this node formed or joined its cluster.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// Whether it is up to this node to found its shard's group.
+    /// Whether this node must bootstrap its shard's group.
     pub fn founds_shard(&self) -> bool {
         match &self.plan.guest {
             Some(guest) => guest.founds_shard,
@@ -207,18 +200,18 @@ impl Formation {
         }
     }
 
-    /// Whether it is up to this node to found the topology group.
+    /// Whether this node must bootstrap the topology group.
     pub fn founds_topology(&self) -> bool {
         self.plan.guest.is_none() && self.plan.nodes.first().is_some_and(|node| node.id == self.me)
     }
 
-    /// Whether the node has never been told to form or join a cluster. It may have
-    /// invited others into its own.
+    /// Whether the node has never accepted a plan. It may still have invited other nodes into its
+    /// own cluster.
     pub fn is_alone(&self) -> bool {
         self.is_alone
     }
 
-    /// The name of the cluster, which every message on the bus carries.
+    /// Returns the cluster ID, which every bus message carries.
     pub fn cluster_id(&self) -> String {
         self.plan.cluster_id.to_string()
     }
@@ -234,29 +227,27 @@ impl Formation {
         GroupId(self.shard().id.to_string())
     }
 
-    /// What this node is called in Raft.
     pub fn raft_id(&self) -> RaftId {
         self.me.raft_id()
     }
 
-    /// What the nodes of the cluster prove to each other. A node that is alone has
-    /// one that nobody else knows.
+    /// Returns the secret that authenticates nodes on the cluster bus. A standalone node has a
+    /// random one.
     pub fn secret(&self) -> &Secret {
         &self.secret
     }
 
-    /// Whether the nodes talk by TLS unless they are told otherwise.
+    /// Whether the cluster bus uses TLS unless configured otherwise.
     pub fn encrypts(&self) -> bool {
         self.plan.is_encrypted
     }
 
-    /// The seed against hash flooding that all nodes of a cluster share; `None`
-    /// for a node that is alone, which draws its own.
+    /// Returns the cluster-wide seed against hash flooding, or `None` for a standalone node, which
+    /// generates its own.
     ///
-    /// It follows from what was drawn for the plan, which every node keeps as
-    /// long as it is in the cluster, and not from the secret in use, which an
-    /// operator may change. A shard's first log begins with it; from the first
-    /// snapshot on it is part of the state.
+    /// The seed derives from the plan's secret, which every node keeps while it is a member, and
+    /// not from the secret in use, which an operator can change. A new shard starts with this seed;
+    /// from the first snapshot on, it is part of the replicated state.
     pub fn hash_seed(&self) -> Option<[u8; 16]> {
         if let Some(guest) = &self.plan.guest {
             return guest.seed();
@@ -270,11 +261,11 @@ impl Formation {
         Some(digest[..16].try_into().expect("a digest has 32 bytes"))
     }
 
-    /// The topology to begin with, until the group has told a newer one: what
-    /// this node last saw or, before it has seen any, the plan.
+    /// Returns the topology to use until the topology group applies a newer one: the last one this
+    /// node stored or, if there is none, the plan's.
     ///
     /// # Errors
-    /// If the metadata cannot be read.
+    /// Returns an error if the metadata cannot be read.
     pub fn first_topology(&self, meta: &dyn Meta) -> Result<Topology, MetaError> {
         let seen =
             seen_topology(meta)?.filter(|seen| seen.cluster_id() == Some(self.plan.cluster_id));
@@ -306,7 +297,7 @@ pub fn store_claim(meta: &dyn Meta, cluster: Option<ClusterId>) -> Result<(), Me
     meta.flush()
 }
 
-/// Remembers a topology for the next start. It is a hint, and so not synced.
+/// Stores a topology for the next start. It is only a hint, so it is not synced.
 ///
 /// # Errors
 /// If the metadata cannot be written.
@@ -322,7 +313,7 @@ pub fn was_removed(meta: &dyn Meta) -> Result<bool, MetaError> {
     Ok(meta.get(REMOVED)?.is_some())
 }
 
-/// Remembers that the cluster has removed this node, for good.
+/// Durably records that the cluster has removed this node.
 ///
 /// # Errors
 /// If the metadata cannot be written.
@@ -330,7 +321,7 @@ pub fn remember_removal(meta: &dyn Meta) -> Result<(), MetaError> {
     meta.put_durable(REMOVED, b"1")
 }
 
-/// Under which address the node last had itself recorded, if it ever had.
+/// Returns the address saved by [`store_local_address`], if any.
 ///
 /// # Errors
 /// If the metadata cannot be read.
@@ -339,40 +330,37 @@ pub fn last_local_address(meta: &dyn Meta) -> Result<Option<Address>, MetaError>
     Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
-/// Remembers the address that the node thinks it has, now that the cluster has
-/// recorded one for it.
+/// Stores the node's configured address once the topology reflects it.
 ///
 /// # Errors
 /// If the metadata cannot be written.
 pub fn remember_local_address(meta: &dyn Meta, address: &Address) -> Result<(), MetaError> {
-    let bytes = serde_json::to_vec(address).expect("an address has only strings for keys");
+    let bytes = serde_json::to_vec(address).expect("an address serializes as JSON");
     meta.put(LOCAL, &bytes)
 }
 
-/// Takes a plan durably. It takes effect at the next start.
+/// Stores a plan durably. It takes effect at the next start.
 ///
 /// # Errors
-/// The file could not be written, and the node may or may not be formed after
-/// its next start.
+/// Returns an error if the file cannot be written. The plan may or may not take effect then.
 pub fn accept(disk: &dyn Disk, dir: &Path, plan: &Plan) -> Result<(), FormationError> {
     let record = Record { format: FORMAT, stage: Stage::Accepted, plan: plan.clone() };
     write(disk, &dir.join(FILE), &record)
 }
 
-/// Has a node that was removed begin anew at its next start. `plan` is the one
-/// that it was formed by.
+/// Marks a removed node to be reset at its next start. `plan` is its current plan.
 ///
 /// # Errors
-/// The file could not be written, and the node may or may not begin anew.
+/// Returns an error if the file cannot be written. The reset may or may not happen then.
 pub fn leave(disk: &dyn Disk, dir: &Path, plan: &Plan) -> Result<(), FormationError> {
     let record = Record { format: FORMAT, stage: Stage::Left, plan: plan.clone() };
     write(disk, &dir.join(FILE), &record)
 }
 
-/// Takes an acceptance back that may or may not have succeeded.
+/// Durably deletes the formation file, for example to roll back a failed [`accept`].
 ///
 /// # Errors
-/// If the file may still be there after the next start.
+/// Returns an error if the file may still exist at the next start.
 pub fn withdraw(disk: &dyn Disk, dir: &Path) -> Result<(), FormationError> {
     let path = dir.join(FILE);
     if disk.exists(&path).map_err(io_error("look for the file", &path))? {
@@ -387,31 +375,30 @@ fn read(disk: &dyn Disk, path: &Path, me: NodeId) -> Result<Record, FormationErr
     let record: Record =
         serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
     if record.format != FORMAT {
-        return Err(corrupt(format!("format {} is not known to this release", record.format)));
+        return Err(corrupt(format!("unsupported format {}", record.format)));
     }
     record.plan.validate().map_err(|error| corrupt(error.to_string()))?;
-    // One that is about to get a new name may have it already.
+    // An interrupted reset may already have changed the node ID.
     if record.plan.node(me).is_none() && record.stage != Stage::Left {
-        return Err(corrupt(format!("the plan in it is not one of node {me}")));
+        return Err(corrupt(format!("the plan does not include node {me}")));
     }
     Ok(record)
 }
 
 fn write(disk: &dyn Disk, path: &Path, record: &Record) -> Result<(), FormationError> {
-    let bytes = serde_json::to_vec(record).expect("a record has only strings for keys");
+    let bytes = serde_json::to_vec(record).expect("the formation file serializes as JSON");
     replace_private_file(disk, path, &bytes).map_err(io_error("write the file", path))
 }
 
-/// Removes what the groups of the lonely node have left. The node held no key
-/// when it took the plan, or its writes have been preserved, and it has accepted
-/// no write since.
+/// Deletes the state of the standalone Raft groups. This is safe because the node was empty when it
+/// accepted the plan (or its writes have been preserved), and it has accepted no write since.
 fn wipe(disk: &dyn Disk, meta: &dyn Meta, data: &DataDir) -> Result<(), FormationError> {
     wipe_files(disk, data)?;
     Ok(wipe_records(meta, &WIPED)?)
 }
 
-/// Removes everything that a node has which its cluster has removed, and what it was called. Its
-/// number in Raft stands for promises that are forgotten with the rest, and is never used again.
+/// Deletes all state of a removed node and gives it a new ID. The old Raft ID must never be reused,
+/// because its votes and acknowledgments are lost with the state.
 fn begin_anew(
     disk: &dyn Disk,
     meta: &dyn Meta,
@@ -453,7 +440,7 @@ fn wipe_records(meta: &dyn Meta, prefixes: &[&[u8]]) -> Result<(), MetaError> {
     meta.flush()
 }
 
-/// The secret of a node that was never formed, drawn when it is first started.
+/// Returns a standalone node's bus secret, generating it at the first start.
 fn own_secret(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<Secret, MetaError> {
     let known = meta.get(SECRET)?.and_then(|bytes| Secret::new(String::from_utf8(bytes).ok()?));
     if let Some(secret) = known {
@@ -461,7 +448,7 @@ fn own_secret(meta: &dyn Meta, entropy: &dyn Entropy) -> Result<Secret, MetaErro
     }
     let drawn = quoris_topology::Secret::draw(entropy.next_key());
     meta.put_durable(SECRET, drawn.0.as_bytes())?;
-    Ok(Secret::new(drawn.0).expect("digits are visible"))
+    Ok(Secret::new(drawn.0).expect("hex digits are visible ASCII"))
 }
 
 fn alone(me: NodeId, address: &Address) -> Result<Plan, FormationError> {
@@ -474,8 +461,8 @@ fn own_shard(me: NodeId) -> ShardId {
     ShardId::new(derive("shard", me))
 }
 
-/// A name that follows from the node's own, so that a node that is alone has
-/// the same names after every start.
+/// Derives an ID from the node ID, so that a standalone node has the same cluster and shard IDs at
+/// every start.
 fn derive(what: &str, me: NodeId) -> [u8; 20] {
     let digest = Sha256::new().chain_update(what).chain_update(me.as_bytes()).finalize();
     digest[..20].try_into().expect("a digest has 32 bytes")

@@ -1,4 +1,4 @@
-//! Plans, wipes and new names, through a power cut after every change of the disk.
+//! Tests of accepting plans and resetting nodes, with a power failure after every disk operation.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use quoris_storage::{DiskMeta, MemoryDisk, OpenMode};
 use super::*;
 use crate::fixture;
 
-/// Draws 1, 2, 3 …
+/// Yields 1, 2, 3, …
 #[derive(Default)]
 struct Drawn(std::cell::Cell<u64>);
 
@@ -31,8 +31,7 @@ impl Node {
         Self { disk: MemoryDisk::new(), number }
     }
 
-    /// What a start of the process finds. The closure sees the disk, the
-    /// metadata and the directory of that run.
+    /// Simulates a process start and calls `run` with the disk, metadata and data directory.
     fn start<R>(&self, run: impl FnOnce(&Arc<dyn Disk>, &DiskMeta, &DataDir) -> R) -> R {
         self.try_start(run).unwrap()
     }
@@ -52,7 +51,7 @@ impl Node {
         self.load_with(None)
     }
 
-    /// With what `cluster-secret-file` says.
+    /// Loads the formation with `secret` as the content of `cluster-secret-file`.
     fn load_with(&self, secret: Option<&str>) -> anyhow::Result<Formation> {
         let (address, secret) = (fixture::address(1), secret.and_then(Secret::new));
         Ok(self.try_start(|disk, meta, data| {
@@ -60,7 +59,7 @@ impl Node {
         })??)
     }
 
-    /// Leaves behind what the groups of a lonely node would.
+    /// Writes the files and metadata that Raft groups would leave.
     fn litter(&self) {
         self.start(|disk, meta, data| {
             for dir in [data.aof(), data.snapshots()] {
@@ -141,8 +140,7 @@ fn what_the_new_groups_write_survives_the_next_start() {
     assert_eq!(node.litter_left(), 3);
 }
 
-/// Cuts the power after every single change of the disk, from the moment
-/// that the plan arrives.
+/// Injects a power failure after each disk operation, starting when the plan arrives.
 #[test]
 fn a_crash_at_any_point_leaves_a_lonely_node_or_a_formed_one() {
     let mut was_formed = [false; 2];
@@ -158,7 +156,7 @@ fn a_crash_at_any_point_leaves_a_lonely_node_or_a_formed_one() {
         assert!(!(accepted && after.is_alone()), "an accepted plan was lost at {changes}");
         was_formed[usize::from(!after.is_alone())] = true;
         if after.is_alone() {
-            assert_eq!(node.litter_left(), 3, "a lonely node lost its data at {changes}");
+            assert_eq!(node.litter_left(), 3, "a standalone node lost its data at {changes}");
             node.accept(&fixture::plan(3)).unwrap();
         }
         assert_eq!(*node.load().unwrap().plan(), fixture::plan(3));
@@ -198,7 +196,7 @@ fn a_guest_founds_nothing_that_exists() {
     }
 }
 
-/// Cuts the power after every single change of the disk, from the moment that the node is told.
+/// Injects a power failure after each disk operation, starting when the reset is requested.
 #[test]
 fn a_node_that_was_removed_begins_anew_under_another_name() {
     for changes in 0.. {
@@ -214,7 +212,7 @@ fn a_node_that_was_removed_begins_anew_under_another_name() {
         node.disk.crash(changes);
         let after = node.load().unwrap();
         if after.me() == old.me() {
-            assert!(!left, "it was told and goes on at {changes}");
+            assert!(!left, "an acknowledged reset was lost at {changes}");
             assert_eq!(node.litter_left(), 3, "at {changes}");
             assert!(node.start(|_, meta, _| was_removed(meta)).unwrap());
             continue;
@@ -248,10 +246,10 @@ fn a_file_of_another_node_or_format_is_refused_by_name() {
     )
     .unwrap();
     let text = refused(&serde_json::to_vec(&foreign).unwrap());
-    assert!(text.contains("is not one of node 0101"), "{text}");
+    assert!(text.contains("does not include node 0101"), "{text}");
     foreign.format = 2;
     let text = refused(&serde_json::to_vec(&foreign).unwrap());
-    assert!(text.contains("format 2 is not known"), "{text}");
+    assert!(text.contains("unsupported format 2"), "{text}");
 }
 
 #[test]
@@ -269,7 +267,7 @@ fn the_newest_topology_that_was_seen_is_where_the_next_start_begins() {
         remember_topology(meta, &topology).unwrap();
         let again = formed.first_topology(meta).unwrap();
         assert_eq!(again.node(fixture::node(2)).unwrap().address(), moved);
-        // Another cluster's is of no use.
+        // A stored topology of another cluster is ignored.
         remember_topology(meta, &Topology::of_plan(&fixture::plan(6))).unwrap();
         let planned = formed.first_topology(meta).unwrap();
         assert_eq!(planned, Topology::of_plan(formed.plan()));

@@ -1,4 +1,4 @@
-//! The cluster: how nodes find and name each other.
+//! Cluster directives: cluster bus, failure detection and advertised addresses.
 
 use super::Group;
 use crate::checks;
@@ -7,7 +7,8 @@ use crate::directive::{Directive, choice, flag, integer, memory, text};
 
 pub(super) const GROUP: Group = Group {
     title: "Cluster",
-    introduction: "How nodes find, name and replace each other. A node that is started without any of these is a complete cluster of one shard.",
+    introduction: "Cluster membership, failure detection and advertised addresses. With the defaults, a \
+     node runs as a complete single-shard cluster.",
     directives: DIRECTIVES,
 };
 
@@ -18,103 +19,115 @@ const DIRECTIVES: &[Directive] = &[
         "nodes",
         (1, 64),
         1,
-        "Nodes that this process runs, each on a thread of its own. The first has the ports and the directory that are given here, the second the next ports and a directory within that one, and so on.",
+        "Number of nodes that this process runs, each on its own thread. The first node uses \
+         the configured ports and `dir`. Each further node uses the next ports and a \
+         subdirectory of `dir` (`node-2`, `node-3`, ...).",
     )
     .at_start(),
-    flag("cluster-enabled", true, "Answer `CLUSTER` commands; `no` refuses them, as Redis does.")
+    flag("cluster-enabled", true, "Enable the `CLUSTER` commands. With `no` they return an error, as in Redis.")
         .at_start(),
     flag(
         "cluster-require-join",
         false,
-        "Serve no data until the node has joined a cluster. Set it on every node that is meant for one: a node that restarts without its data directory would otherwise accept writes as a standalone server until a former peer reaches it.",
+        "Serve no data until the node has joined a cluster. Set this on every cluster node. \
+         Otherwise a node that restarts without its data directory accepts writes as a \
+         standalone server until a former peer contacts it.",
     ),
-    integer("cluster-port", PORT, 0, "TCP port of the bus between nodes; 0 for `port` + 10000.")
+    integer("cluster-port", PORT, 0, "TCP port of the cluster bus; 0 means `port` + 10000.")
         .at_start()
         .nodes_own(),
     text(
         "cluster-secret-file",
         "",
-        "File with the secret that nodes of one cluster share; without one, the node keeps the secret that it got when the cluster was formed.",
+        "File that contains the shared secret with which nodes authenticate each other. If \
+         not set, the node uses the secret that it received when the cluster was created.",
     )
     .at_start(),
     integer(
         "cluster-node-timeout",
         (100, 60_000),
         400,
-        "Milliseconds of silence after which a leader is replaced: followers stand for election after half to all of it. Nodes may have different values.",
+        "Election timeout in milliseconds. A follower that receives no heartbeat starts an \
+         election after 50 to 100% of this time. Nodes may use different values.",
     )
     .at_start(),
     flag(
         "cluster-balance-leaders",
         true,
-        "Let machines with several nodes lead about as many shards each: when nothing has changed for a while, a leader hands over to a machine that has fewer.",
+        "Balance shard leaders across hosts that run several nodes. Once the cluster is \
+         stable, a leader transfers leadership to a replica on a host with fewer leaders.",
     ),
     integer(
         "engine-stall-timeout",
         (100, 600_000),
         5000,
-        "Milliseconds for which one command may keep the node busy before its leadership is given up.",
+        "Maximum time in milliseconds that one command may block the node thread before the \
+         node gives up leadership.",
     ),
     integer(
         "verify-period",
         (0, 31_536_000),
         3600,
-        "Seconds after which the replicas of a shard compare their states again; one that differs from the majority rebuilds itself. 0 for never.",
+        "Interval in seconds between consistency checks among the replicas of a shard. A \
+         replica that differs from the majority rebuilds its state. 0 disables the checks.",
     ),
     memory(
         "migration-max-bytes-per-sec",
         (0, i64::MAX),
         0,
-        "Bytes that a shard sends in a second of each job that moves its slots; 0 for no limit.",
+        "Bandwidth limit in bytes per second for each outgoing slot migration job; 0 for no \
+         limit.",
     ),
     text(
         "cluster-announce-ip",
         "",
-        "Address that other nodes and clients are told; empty for the one that they see.",
+        "IP address advertised to clients and other nodes. If empty, the address that they \
+         observe is used.",
     )
     .checked(checks::address)
     .nodes_own(),
-    text("cluster-announce-hostname", "", "Host name that clients are told.")
+    text("cluster-announce-hostname", "", "Host name advertised to clients.")
         .checked(checks::hostname)
         .nodes_own(),
     text(
         "cluster-zone",
         "",
-        "What this node shares the fate of, such as a building: the nodes that keep the topology are spread over zones, and clients are told.",
+        "Availability zone or other failure domain of this node. Members of the topology \
+         group are spread across zones, and the zone is reported to clients.",
     )
     .alias("availability-zone")
     .checked(checks::zone)
     .nodes_own(),
-    integer("cluster-announce-port", PORT, 0, "Port that clients are told; 0 for `port`.")
+    integer("cluster-announce-port", PORT, 0, "Client port to advertise; 0 means `port`.")
         .nodes_own(),
     integer(
         "cluster-announce-bus-port",
         PORT,
         0,
-        "Port that other nodes are told; 0 for `cluster-port`.",
+        "Cluster bus port to advertise to other nodes; 0 means `cluster-port`.",
     )
     .nodes_own(),
     choice(
         "cluster-preferred-endpoint-type",
         EndpointType::WORDS,
         "ip",
-        "How redirections and `CLUSTER SLOTS` name a node.",
+        "How redirects and `CLUSTER SLOTS` identify a node.",
     ),
     flag(
         "cluster-require-full-coverage",
         true,
-        "Refuse all keys while some slots have no shard.",
+        "Reject commands on all keys while any hash slot is unassigned.",
     ),
     flag(
         "cluster-allow-reads-when-down",
         false,
-        "Answer reads while the cluster is down, from slots that this node still has.",
+        "Serve reads from this node's slots while the cluster is down.",
     )
-    .ignored("a leader answers while it can prove that it leads, and never otherwise"),
+    .ignored("a leader serves reads only while it can confirm its leadership"),
     flag(
         "cluster-allow-pubsubshard-when-down",
         true,
-        "Serve sharded channels while the cluster is down.",
+        "Serve sharded pub/sub while the cluster is down.",
     )
-    .ignored("sharded channels go where their slot is served"),
+    .ignored("a sharded channel is available wherever its slot is served"),
 ];

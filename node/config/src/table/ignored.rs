@@ -1,34 +1,37 @@
-//! What Redis knows and this server has no use for.
+//! Redis and Valkey directives that Quoris ignores or rejects.
 
 use super::Group;
 use crate::checks;
 use crate::directive::{Directive, Kind, choice, flag, integer, memory, special, text};
 
 pub(super) const GROUP: Group = Group {
-    title: "Accepted for the sake of Redis's files and tools",
-    introduction: "These are understood and have no effect; the node says so when one is set to something else than its default. A few would change what a deployment promises, and are refused.",
+    title: "Redis compatibility directives",
+    introduction: "These directives are accepted so that existing Redis configuration files and tools keep \
+     working. They have no effect, and the node logs a notice when one is set to a \
+     non-default value. A few would be unsafe to ignore, so their non-default values are \
+     rejected.",
     directives: DIRECTIVES,
 };
 
-const FORK: &str = "snapshots are taken by log size, see snapshot-log-bytes";
-const TESTS: &str = "it is there for the tests of Redis";
-const RDB: &str = "snapshots have their own form";
-const AOF: &str = "the log is always on and is never rewritten, see appendfsync";
-const RAFT: &str = "replication is by consensus within a shard";
-const FAILOVER: &str = "leaders are elected within a shard";
-const LAZY: &str = "big values are always freed in the background";
-const DEFRAG: &str = "defragmentation goes in short steps at one pace";
-const ONE_THREAD: &str = "one thread serves a node: run more nodes to use more cores";
-const SUPERVISOR: &str = "the node stays in the foreground: let a supervisor run it";
-const PROCESS: &str = "the process is left as it is";
-const SYSLOG: &str = "logs go to a file or to the standard output, see logfile";
-const ARRAYS: &str = "there are neither arrays nor vector sets";
-const MOVES: &str = "slots move in steps of their own, see migration-max-bytes-per-sec";
-const ANNOUNCED: &str = "see cluster-announce-hostname, cluster-announce-port and their siblings";
-const PRODUCERS: &str = "set it for each stream with XCFGSET";
-const SLOWLOG: &str = "the slow log keeps 32 words of 128 bytes";
-const TCP: &str = "connections are plain TCP";
-const MODULES: &str = "there are no modules";
+const FORK: &str = "snapshots are triggered by log size, see snapshot-log-bytes";
+const TESTS: &str = "it exists only for the Redis test suite";
+const RDB: &str = "snapshots use their own file format";
+const AOF: &str = "the log is always enabled and is never rewritten, see appendfsync";
+const RAFT: &str = "shards replicate with Raft";
+const FAILOVER: &str = "shards elect their leaders with Raft";
+const LAZY: &str = "large values are always freed in the background";
+const DEFRAG: &str = "defragmentation runs in short steps at a fixed rate";
+const ONE_THREAD: &str = "each node is single-threaded, run more nodes to use more cores";
+const SUPERVISOR: &str = "the node always runs in the foreground, use a service manager";
+const PROCESS: &str = "Quoris does not manage this process setting";
+const SYSLOG: &str = "logs are written to a file or to standard output, see logfile";
+const ARRAYS: &str = "arrays and vector sets are not supported";
+const MOVES: &str = "slot migration does its own pacing, see migration-max-bytes-per-sec";
+const ANNOUNCED: &str = "use cluster-announce-hostname, cluster-announce-port and the related directives";
+const PRODUCERS: &str = "set it per stream with XCFGSET";
+const SLOWLOG: &str = "the slow log keeps up to 32 arguments of 128 bytes each";
+const TCP: &str = "only standard TCP connections are supported";
+const MODULES: &str = "modules are not supported";
 const PORT: (i64, i64) = (0, 65535);
 const I32: (i64, i64) = (0, i32::MAX as i64);
 const POSITIVE: (i64, i64) = (1, i32::MAX as i64);
@@ -40,40 +43,40 @@ const DIRECTIVES: &[Directive] = &[
     special(
         "save",
         Kind::Words { default: &[], check: checks::save, accumulates: true },
-        "Seconds and changes after which Redis saves.",
+        "Snapshot schedule, as pairs of seconds and changes.",
     )
     .ignored(FORK),
-    flag("stop-writes-on-bgsave-error", true, "Refuse writes after a failed save.").ignored(FORK),
-    flag("rdbchecksum", true, "Checksum of dumps.").at_start().ignored(RDB),
-    flag("rdb-save-incremental-fsync", true, "Sync a dump while it is written.").ignored(RDB),
+    flag("stop-writes-on-bgsave-error", true, "Reject writes after a failed background save.").ignored(FORK),
+    flag("rdbchecksum", true, "Add a checksum to RDB files.").at_start().ignored(RDB),
+    flag("rdb-save-incremental-fsync", true, "Sync RDB files incrementally.").ignored(RDB),
     integer(
         "rdb-key-save-delay",
         (i32::MIN as i64, i32::MAX as i64),
         0,
-        "Microseconds to wait after each key of a dump.",
+        "Delay in microseconds after saving each key.",
     )
     .ignored(TESTS),
     integer(
         "key-load-delay",
         (i32::MIN as i64, i32::MAX as i64),
         0,
-        "Microseconds to wait after each key that is loaded.",
+        "Delay in microseconds after loading each key.",
     )
     .ignored(TESTS),
-    flag("rdb-del-sync-files", false, "Delete dumps used for replication.").ignored(RAFT),
-    choice("sanitize-dump-payload", &["no", "yes", "clients"], "no", "Check payloads deeply.")
-        .ignored("payloads are always checked"),
+    flag("rdb-del-sync-files", false, "Delete RDB files used for replication.").ignored(RAFT),
+    choice("sanitize-dump-payload", &["no", "yes", "clients"], "no", "Fully validate `RESTORE` payloads.")
+        .ignored("payloads are always validated"),
     // The append-only file.
-    flag("no-appendfsync-on-rewrite", false, "Spare the disk during rewrites.").ignored(AOF),
-    integer("auto-aof-rewrite-percentage", I32, 100, "Growth that starts a rewrite.").ignored(AOF),
-    memory("auto-aof-rewrite-min-size", I64, 64 << 20, "Size that starts a rewrite.").ignored(AOF),
-    flag("aof-rewrite-incremental-fsync", true, "Sync a rewrite while it runs.").ignored(AOF),
-    integer("aof-load-corrupt-tail-max-size", I64, 0, "Bytes that may be damaged at its end.")
-        .ignored("what was damaged before the end is never passed over"),
-    flag("aof-use-rdb-preamble", true, "Begin the log with a dump.").ignored(AOF),
-    flag("aof-timestamp-enabled", false, "Write timestamps to the log.")
+    flag("no-appendfsync-on-rewrite", false, "Skip fsync during AOF rewrites.").ignored(AOF),
+    integer("auto-aof-rewrite-percentage", I32, 100, "AOF growth in percent that triggers a rewrite.").ignored(AOF),
+    memory("auto-aof-rewrite-min-size", I64, 64 << 20, "Minimum AOF size for an automatic rewrite.").ignored(AOF),
+    flag("aof-rewrite-incremental-fsync", true, "Sync AOF rewrites incrementally.").ignored(AOF),
+    integer("aof-load-corrupt-tail-max-size", I64, 0, "Maximum size of a corrupt AOF tail to discard.")
+        .ignored("corruption before the end of the log is never skipped"),
+    flag("aof-use-rdb-preamble", true, "Start the AOF with an RDB snapshot.").ignored(AOF),
+    flag("aof-timestamp-enabled", false, "Write timestamps to the AOF.")
         .ignored("the log always has timestamps"),
-    flag("aof-disable-auto-gc", false, "Keep old log files.").ignored(AOF),
+    flag("aof-disable-auto-gc", false, "Keep obsolete AOF files.").ignored(AOF),
     // Replication.
     special(
         "replicaof",
@@ -82,108 +85,108 @@ const DIRECTIVES: &[Directive] = &[
     )
     .alias("slaveof")
     .at_start()
-    .refused("every start would replace the data: say REPLICAOF to the running node"),
-    memory("replica-full-sync-buffer-limit", I64, 0, "Buffer of a replica that loads.")
+    .refused("it would replace the data on every restart, send REPLICAOF to the running node instead"),
+    memory("replica-full-sync-buffer-limit", I64, 0, "Size of a replica's buffer during a full resync.")
         .ignored(RAFT),
-    flag("repl-diskless-sync", true, "Replicate without a dump on disk.").ignored(RAFT),
+    flag("repl-diskless-sync", true, "Send full resyncs without writing an RDB file.").ignored(RAFT),
     integer("repl-diskless-sync-delay", I32, 5, "Seconds to wait for more replicas.").ignored(RAFT),
-    integer("repl-diskless-sync-max-replicas", I32, 0, "Replicas to wait for.").ignored(RAFT),
+    integer("repl-diskless-sync-max-replicas", I32, 0, "Number of replicas that ends the diskless sync delay.").ignored(RAFT),
     choice(
         "repl-diskless-load",
         &["disabled", "on-empty-db", "swapdb", "flushdb"],
         "disabled",
-        "Load without a dump on disk.",
+        "Load full resyncs without writing an RDB file.",
     )
     .ignored(RAFT),
-    flag("repl-disable-tcp-nodelay", false, "Collect small packets.").ignored(RAFT),
-    integer("replica-priority", I32, 100, "Rank of a replica for promotion.")
+    flag("repl-disable-tcp-nodelay", false, "Disable `TCP_NODELAY` on replication links.").ignored(RAFT),
+    integer("replica-priority", I32, 100, "Priority of a replica for promotion.")
         .alias("slave-priority")
         .ignored(FAILOVER),
-    flag("replica-read-only", true, "Refuse writes on replicas.")
+    flag("replica-read-only", true, "Reject writes on replicas.")
         .alias("slave-read-only")
-        .ignored("only leaders take writes"),
-    flag("replica-serve-stale-data", true, "Answer from a replica that lost its master.")
+        .ignored("only leaders accept writes"),
+    flag("replica-serve-stale-data", true, "Serve reads on a replica that is disconnected from its master.")
         .alias("slave-serve-stale-data")
-        .ignored("followers answer connections that said READONLY"),
+        .ignored("followers serve reads on connections that have sent READONLY"),
     flag("replica-ignore-maxmemory", true, "Do not evict on replicas.")
         .alias("slave-ignore-maxmemory")
         .ignored("only leaders evict"),
-    flag("replica-ignore-disk-write-errors", false, "Go on when a replica cannot write.")
-        .ignored("a node that cannot persist never acknowledges"),
+    flag("replica-ignore-disk-write-errors", false, "Keep a replica running after disk write errors.")
+        .ignored("a node never acknowledges writes that it cannot persist"),
     flag("replica-lazy-flush", false, "Flush in the background before a full sync.")
         .alias("slave-lazy-flush")
         .ignored(LAZY),
-    flag("replica-announced", true, "Show replicas to clients.").ignored(RAFT),
-    text("replica-announce-ip", "", "Address of a replica.")
+    flag("replica-announced", true, "Advertise this replica to clients.").ignored(RAFT),
+    text("replica-announce-ip", "", "Advertised address of a replica.")
         .alias("slave-announce-ip")
         .ignored("see cluster-announce-ip"),
-    integer("replica-announce-port", PORT, 0, "Port of a replica.")
+    integer("replica-announce-port", PORT, 0, "Advertised port of a replica.")
         .alias("slave-announce-port")
         .ignored("see cluster-announce-port"),
-    integer("min-replicas-to-write", I32, 0, "Replicas without which writes are refused.")
+    integer("min-replicas-to-write", I32, 0, "Minimum number of connected replicas required for writes.")
         .alias("min-slaves-to-write")
-        .ignored("every write reaches a majority before it is acknowledged"),
-    integer("min-replicas-max-lag", I32, 10, "Seconds a replica may lag.")
+        .ignored("every write is committed on a quorum before it is acknowledged"),
+    integer("min-replicas-max-lag", I32, 10, "Maximum replication lag in seconds for `min-replicas-to-write`.")
         .alias("min-slaves-max-lag")
         .ignored(RAFT),
     choice(
         "propagation-error-behavior",
         &["ignore", "panic", "panic-on-replicas"],
         "ignore",
-        "What a replica does about a command that fails.",
+        "How a replica handles a replicated command that fails.",
     )
-    .ignored("a replica that differs stops serving"),
+    .ignored("a replica that has diverged stops serving"),
     // Redis's cluster bus.
-    text("cluster-config-file", "nodes.conf", "File with the cluster's state.")
+    text("cluster-config-file", "nodes.conf", "File that stores the cluster state.")
         .at_start()
-        .ignored("the state is kept in dir"),
-    integer("cluster-replica-validity-factor", I32, 10, "How stale a candidate may be.")
+        .ignored("the cluster state is stored in dir"),
+    integer("cluster-replica-validity-factor", I32, 10, "Staleness limit for promoting a replica.")
         .alias("cluster-slave-validity-factor")
         .ignored(FAILOVER),
     flag("cluster-replica-no-failover", false, "Never promote this replica.")
         .alias("cluster-slave-no-failover")
         .ignored(FAILOVER),
-    integer("cluster-migration-barrier", I32, 1, "Replicas that stay with a master.")
-        .ignored("nodes do not change shards by themselves"),
-    flag("cluster-allow-replica-migration", true, "Let replicas change masters.")
-        .ignored("nodes do not change shards by themselves"),
-    memory("cluster-link-sendbuf-limit", I64, 0, "Bytes of a link's buffer.").ignored(RAFT),
+    integer("cluster-migration-barrier", I32, 1, "Minimum number of replicas that a master keeps.")
+        .ignored("nodes never move between shards automatically"),
+    flag("cluster-allow-replica-migration", true, "Let replicas migrate to other masters.")
+        .ignored("nodes never move between shards automatically"),
+    memory("cluster-link-sendbuf-limit", I64, 0, "Send buffer limit of a cluster bus link.").ignored(RAFT),
     text("cluster-announce-human-nodename", "", "Name of the node in logs.")
-        .ignored("logs name nodes by their ids"),
+        .ignored("logs identify nodes by ID"),
     // Memory.
-    flag("lazyfree-lazy-eviction", false, "Evict in the background.").ignored(LAZY),
-    flag("lazyfree-lazy-expire", false, "Expire in the background.").ignored(LAZY),
-    flag("lazyfree-lazy-server-del", false, "Replace in the background.").ignored(LAZY),
-    flag("lazyfree-lazy-user-del", false, "`DEL` in the background.").ignored(LAZY),
-    flag("lazyfree-lazy-user-flush", false, "`FLUSHALL` in the background.").ignored(LAZY),
-    integer("maxmemory-eviction-tenacity", (0, 100), 10, "How long to evict at a time.")
+    flag("lazyfree-lazy-eviction", false, "Free evicted keys in the background.").ignored(LAZY),
+    flag("lazyfree-lazy-expire", false, "Free expired keys in the background.").ignored(LAZY),
+    flag("lazyfree-lazy-server-del", false, "Free overwritten values in the background.").ignored(LAZY),
+    flag("lazyfree-lazy-user-del", false, "Make `DEL` behave like `UNLINK`.").ignored(LAZY),
+    flag("lazyfree-lazy-user-flush", false, "Make `FLUSHALL` and `FLUSHDB` asynchronous by default.").ignored(LAZY),
+    integer("maxmemory-eviction-tenacity", (0, 100), 10, "Effort spent in each eviction cycle.")
         .ignored("evictions are ordinary log entries"),
-    integer("active-defrag-threshold-upper", (0, 1000), 100, "Waste to hurry at.").ignored(DEFRAG),
-    integer("active-defrag-cycle-min", (1, 99), 1, "Least effort.").ignored(DEFRAG),
-    integer("active-defrag-cycle-max", (1, 99), 25, "Most effort.").ignored(DEFRAG),
-    integer("active-defrag-max-scan-fields", (1, i64::MAX), 1000, "Fields at a time.")
+    integer("active-defrag-threshold-upper", (0, 1000), 100, "Fragmentation percentage that triggers maximum effort.").ignored(DEFRAG),
+    integer("active-defrag-cycle-min", (1, 99), 1, "Minimum CPU percentage for defragmentation.").ignored(DEFRAG),
+    integer("active-defrag-cycle-max", (1, 99), 25, "Maximum CPU percentage for defragmentation.").ignored(DEFRAG),
+    integer("active-defrag-max-scan-fields", (1, i64::MAX), 1000, "Maximum number of fields defragmented per step.")
         .ignored(DEFRAG),
-    flag("activerehashing", true, "Rehash in idle time.").ignored("tables are small, one per slot"),
-    flag("jemalloc-bg-thread", true, "Purge in the background.").ignored(PROCESS),
-    flag("dynamic-hz", true, "Look after background work more often with many clients.")
-        .ignored("hz is enough"),
+    flag("activerehashing", true, "Rehash in idle time.").ignored("each slot has its own small hash table"),
+    flag("jemalloc-bg-thread", true, "Enable jemalloc's background purging thread.").ignored(PROCESS),
+    flag("dynamic-hz", true, "Raise `hz` when many clients are connected.")
+        .ignored("hz is always used as configured"),
     // Threads and processes.
-    integer("io-threads", (1, 128), 1, "Threads for sockets.").at_start().ignored(ONE_THREAD),
-    flag("io-threads-do-reads", false, "Read in those threads.").at_start().ignored(ONE_THREAD),
-    flag("daemonize", false, "Go to the background.").at_start().ignored(SUPERVISOR),
-    choice("supervised", &["upstart", "systemd", "auto", "no"], "no", "Supervisor to notify.")
+    integer("io-threads", (1, 128), 1, "Number of I/O threads.").at_start().ignored(ONE_THREAD),
+    flag("io-threads-do-reads", false, "Use the I/O threads for reads.").at_start().ignored(ONE_THREAD),
+    flag("daemonize", false, "Run as a daemon.").at_start().ignored(SUPERVISOR),
+    choice("supervised", &["upstart", "systemd", "auto", "no"], "no", "Service manager to notify.")
         .at_start()
         .ignored(SUPERVISOR),
-    text("pidfile", "", "File for the process id.").at_start().ignored(SUPERVISOR),
-    text("server_cpulist", "", "Cores of the server.").at_start().ignored(PROCESS),
-    text("bio_cpulist", "", "Cores of its threads.").at_start().ignored(PROCESS),
-    text("aof_rewrite_cpulist", "", "Cores of a rewrite.").at_start().ignored(PROCESS),
-    text("bgsave_cpulist", "", "Cores of a save.").at_start().ignored(PROCESS),
+    text("pidfile", "", "Path of the PID file.").at_start().ignored(SUPERVISOR),
+    text("server_cpulist", "", "CPU affinity of the server threads.").at_start().ignored(PROCESS),
+    text("bio_cpulist", "", "CPU affinity of background I/O threads.").at_start().ignored(PROCESS),
+    text("aof_rewrite_cpulist", "", "CPU affinity of AOF rewrites.").at_start().ignored(PROCESS),
+    text("bgsave_cpulist", "", "CPU affinity of background saves.").at_start().ignored(PROCESS),
     choice(
         "oom-score-adj",
         &["no", "yes", "relative", "absolute"],
         "no",
-        "Tell the kernel whom to kill first.",
+        "Adjust the process's OOM killer score.",
     )
     .ignored(PROCESS),
     special(
@@ -193,135 +196,135 @@ const DIRECTIVES: &[Directive] = &[
             check: checks::oom_scores,
             accumulates: false,
         },
-        "With which scores.",
+        "OOM killer scores for masters, replicas and child processes.",
     )
     .ignored(PROCESS),
-    flag("disable-thp", true, "Avoid huge pages.").at_start().ignored(PROCESS),
+    flag("disable-thp", true, "Disable transparent huge pages.").at_start().ignored(PROCESS),
     flag("set-proc-title", true, "Change the process title.").at_start().ignored(PROCESS),
-    text("proc-title-template", "{title} {listen-addr} {server-mode}", "To what.").ignored(PROCESS),
-    integer("shutdown-timeout", I32, 10, "Seconds to wait for replicas at the end.")
-        .ignored("leadership is handed over first"),
+    text("proc-title-template", "{title} {listen-addr} {server-mode}", "Template for the process title.").ignored(PROCESS),
+    integer("shutdown-timeout", I32, 10, "Seconds to wait for lagging replicas at shutdown.")
+        .ignored("a leader transfers leadership before it shuts down"),
     special(
         "shutdown-on-sigint",
         Kind::Choices { of: SHUTDOWN, default: "default" },
-        "How SIGINT ends the process.",
+        "Shutdown options on SIGINT.",
     )
-    .ignored("there is nothing to save at the end"),
+    .ignored("the log is already on disk, so no final save is needed"),
     special(
         "shutdown-on-sigterm",
         Kind::Choices { of: SHUTDOWN, default: "default" },
-        "How SIGTERM ends the process.",
+        "Shutdown options on SIGTERM.",
     )
-    .ignored("there is nothing to save at the end"),
-    text("server-cpulist", "", "Processors for the server.").at_start().ignored(PROCESS),
-    text("bio-cpulist", "", "Processors for its background threads.").at_start().ignored(PROCESS),
-    text("aof-rewrite-cpulist", "", "Processors for rewrites.").at_start().ignored(AOF),
-    text("bgsave-cpulist", "", "Processors for saves.").at_start().ignored(FORK),
-    integer("lookahead", POSITIVE, 16, "Commands to read ahead of a client.")
-        .ignored("everything that has arrived is read"),
+    .ignored("the log is already on disk, so no final save is needed"),
+    text("server-cpulist", "", "CPU affinity of the server threads.").at_start().ignored(PROCESS),
+    text("bio-cpulist", "", "CPU affinity of background I/O threads.").at_start().ignored(PROCESS),
+    text("aof-rewrite-cpulist", "", "CPU affinity of AOF rewrites.").at_start().ignored(AOF),
+    text("bgsave-cpulist", "", "CPU affinity of background saves.").at_start().ignored(FORK),
+    integer("lookahead", POSITIVE, 16, "Number of pipelined commands to parse ahead.")
+        .ignored("all received commands are parsed"),
     flag("crash-log-enabled", true, "Log a stack trace on a crash.").ignored(PROCESS),
     flag("crash-memcheck-enabled", true, "Test memory after a crash.").ignored(PROCESS),
-    integer("socket-mark-id", I64, 0, "Mark of listening sockets.").at_start().ignored(PROCESS),
-    text("bind-source-addr", "", "Address of outgoing connections.").ignored(PROCESS),
-    integer("max-new-connections-per-cycle", (1, 1000), 10, "Connections to accept at a time.")
-        .ignored("all that wait are accepted"),
-    integer("max-new-tls-connections-per-cycle", (1, 1000), 1, "The same, encrypted.")
-        .ignored("handshakes are made on a thread of their own"),
+    integer("socket-mark-id", I64, 0, "Socket mark of listening sockets.").at_start().ignored(PROCESS),
+    text("bind-source-addr", "", "Source address of outgoing connections.").ignored(PROCESS),
+    integer("max-new-connections-per-cycle", (1, 1000), 10, "Connections to accept per event loop cycle.")
+        .ignored("all pending connections are accepted"),
+    integer("max-new-tls-connections-per-cycle", (1, 1000), 1, "TLS connections to accept per event loop cycle.")
+        .ignored("TLS handshakes run on a separate thread"),
     flag("syslog-enabled", false, "Log to syslog.").at_start().ignored(SYSLOG),
-    text("syslog-ident", "redis", "Under which name.").at_start().ignored(SYSLOG),
+    text("syslog-ident", "redis", "Syslog identity.").at_start().ignored(SYSLOG),
     choice(
         "syslog-facility",
         &["user", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"],
         "local0",
-        "As what.",
+        "Syslog facility.",
     )
     .at_start()
     .ignored(SYSLOG),
     flag("always-show-logo", false, "Print the logo.").at_start().ignored("there is no logo"),
-    text("ignore-warnings", "", "Warnings to leave out.").ignored("no start is refused for one"),
-    text("locale-collate", "", "Order of strings in `SORT ALPHA`.")
-        .ignored("strings are ordered by their bytes, so that replicas agree"),
-    choice("enable-module-command", &["no", "yes", "local"], "no", "Who may use `MODULE`.")
+    text("ignore-warnings", "", "Startup warnings to suppress.").ignored("warnings never prevent startup"),
+    text("locale-collate", "", "Collation locale for `SORT ALPHA`.")
+        .ignored("strings are compared bytewise so that all replicas agree"),
+    choice("enable-module-command", &["no", "yes", "local"], "no", "Which clients may use `MODULE`.")
         .at_start()
         .ignored(MODULES),
-    // Of Redis 8.4 and later.
-    integer("array-slice-size", I32, 4096, "Places in a slice of an array.").ignored(ARRAYS),
-    integer("array-sparse-kmax", I32, 10, "Most elements of a sparse slice.").ignored(ARRAYS),
-    integer("array-sparse-kmin", I32, 5, "Fewest elements of a dense one.").ignored(ARRAYS),
+    // Added in Redis 8.4 and later.
+    integer("array-slice-size", I32, 4096, "Number of positions in an array slice.").ignored(ARRAYS),
+    integer("array-sparse-kmax", I32, 10, "Maximum number of elements in a sparse array slice.").ignored(ARRAYS),
+    integer("array-sparse-kmin", I32, 5, "Minimum number of elements in a dense array slice.").ignored(ARRAYS),
     flag("vset-force-single-threaded-execution", false, "Search vectors on one thread.")
         .ignored(ARRAYS),
-    integer("cluster-compatibility-sample-ratio", (0, 100), 0, "Commands to check for slots.")
-        .ignored("a node is a cluster already"),
-    memory("cluster-slot-migration-handoff-max-lag-bytes", I64, 1 << 20, "Lag at a cut-over.")
+    integer("cluster-compatibility-sample-ratio", (0, 100), 0, "Percentage of commands checked for cluster compatibility.")
+        .ignored("a node always runs as a cluster"),
+    memory("cluster-slot-migration-handoff-max-lag-bytes", I64, 1 << 20, "Maximum lag at slot migration cutover.")
         .ignored(MOVES),
-    integer("cluster-slot-migration-write-pause-timeout", I64, 10_000, "Longest pause there.")
+    integer("cluster-slot-migration-write-pause-timeout", I64, 10_000, "Maximum write pause at slot migration cutover.")
         .ignored(MOVES),
-    flag("hide-user-data-from-log", false, "Leave values out of reports of a crash.")
-        .ignored("there are no such reports"),
-    flag("key-memory-histograms", false, "Count keys by their size.")
+    flag("hide-user-data-from-log", false, "Omit user data from crash reports.")
+        .ignored("Quoris writes no crash reports"),
+    flag("key-memory-histograms", false, "Collect histograms of key sizes.")
         .ignored("see CLUSTER SLOT-STATS and redis-cli --memkeys"),
-    integer("slowlog-entry-max-argc", I32, 32, "Words of a slow command to keep.").ignored(SLOWLOG),
-    memory("slowlog-entry-max-string-len", I64, 128, "Bytes of each.").ignored(SLOWLOG),
-    integer("stream-idmp-duration", POSITIVE, 100, "Seconds to remember what a producer has sent.")
+    integer("slowlog-entry-max-argc", I32, 32, "Maximum number of arguments per slow log entry.").ignored(SLOWLOG),
+    memory("slowlog-entry-max-string-len", I64, 128, "Maximum size of an argument in the slow log.").ignored(SLOWLOG),
+    integer("stream-idmp-duration", POSITIVE, 100, "Seconds for which idempotent stream producer IDs are retained.")
         .refused(PRODUCERS),
-    integer("stream-idmp-maxsize", POSITIVE, 100, "How much of it to remember.").refused(PRODUCERS),
-    // Of Valkey.
-    integer("active-defrag-cycle-us", I32, 500, "Length of a step of defragmentation.")
+    integer("stream-idmp-maxsize", POSITIVE, 100, "Maximum number of idempotent IDs retained per stream producer.").refused(PRODUCERS),
+    // Valkey directives.
+    integer("active-defrag-cycle-us", I32, 500, "Duration of a defragmentation cycle in microseconds.")
         .ignored(DEFRAG),
-    text("cluster-announce-client-ipv4", "", "Address for clients only.").refused(ANNOUNCED),
-    text("cluster-announce-client-ipv6", "", "The same for IPv6.").refused(ANNOUNCED),
-    integer("cluster-announce-client-port", PORT, 0, "Port for clients only.").refused(ANNOUNCED),
-    integer("cluster-announce-client-tls-port", PORT, 0, "The same for TLS.").refused(ANNOUNCED),
-    integer("cluster-blacklist-ttl", I64, 60, "Seconds to keep a forgotten node out.")
-        .ignored("a removed node stays removed"),
+    text("cluster-announce-client-ipv4", "", "IPv4 address advertised only to clients.").refused(ANNOUNCED),
+    text("cluster-announce-client-ipv6", "", "IPv6 address advertised only to clients.").refused(ANNOUNCED),
+    integer("cluster-announce-client-port", PORT, 0, "Port advertised only to clients.").refused(ANNOUNCED),
+    integer("cluster-announce-client-tls-port", PORT, 0, "TLS port advertised only to clients.").refused(ANNOUNCED),
+    integer("cluster-blacklist-ttl", I64, 60, "Seconds before a forgotten node may rejoin.")
+        .ignored("node removal is permanent"),
     choice(
         "cluster-config-save-behavior",
         &["sync", "best-effort"],
         "sync",
         "How the cluster's state is saved.",
     )
-    .ignored("it is always synced"),
-    integer("cluster-databases", POSITIVE, 1, "Databases in a cluster.")
+    .ignored("the cluster state is always synced to disk"),
+    integer("cluster-databases", POSITIVE, 1, "Number of databases in cluster mode.")
         .at_start()
         .ignored("see databases"),
-    integer("cluster-manual-failover-timeout", I64, 5000, "Longest failover by hand.")
+    integer("cluster-manual-failover-timeout", I64, 5000, "Timeout of a manual failover.")
         .ignored(FAILOVER),
-    integer("cluster-slot-migration-log-max-len", I64, 1000, "Moves to remember.")
-        .ignored("the journal remembers them"),
-    memory("slot-migration-max-failover-repl-bytes", I64, 0, "Lag at a cut-over.").ignored(MOVES),
+    integer("cluster-slot-migration-log-max-len", I64, 1000, "Number of finished slot migrations to retain.")
+        .ignored("migrations are recorded in the event log"),
+    memory("slot-migration-max-failover-repl-bytes", I64, 0, "Maximum lag at slot migration cutover.").ignored(MOVES),
     flag("dual-channel-replication-enabled", false, "Replicate over two connections.")
         .ignored(RAFT),
-    flag("extended-redis-compatibility", false, "Speak as Redis.").ignored("a node always does"),
+    flag("extended-redis-compatibility", false, "Identify as Redis to clients.").ignored("a node always identifies as Redis"),
     text("hash-seed", "", "Seed of hash tables.")
         .at_start()
         .sensitive()
-        .ignored("all replicas have the same one anyway"),
-    flag("import-mode", false, "Let nothing expire while a tool brings data.")
+        .ignored("all replicas already use the same seed"),
+    flag("import-mode", false, "Suspend expiration during a data import.")
         .refused("see cluster-cli import and REPLICAOF"),
     choice(
         "log-timestamp-format",
         &["legacy", "iso8601", "milliseconds"],
         "legacy",
-        "Times in the log.",
+        "Format of log timestamps.",
     )
-    .ignored("they follow ISO 8601"),
-    integer("prefetch-batch-max-size", (0, 128), 16, "Keys to fetch ahead.")
-        .ignored("it is always sixteen"),
-    choice("rdb-version-check", &["strict", "relaxed"], "strict", "Try files of later releases.")
-        .ignored("what is not understood is refused"),
+    .ignored("timestamps always use ISO 8601"),
+    integer("prefetch-batch-max-size", (0, 128), 16, "Number of keys prefetched per batch.")
+        .ignored("the batch size is always 16"),
+    choice("rdb-version-check", &["strict", "relaxed"], "strict", "Whether to try loading RDB files from newer releases.")
+        .ignored("unrecognized RDB content is always rejected"),
     flag("mptcp", false, "Multipath TCP for clients.").at_start().ignored(TCP),
-    flag("repl-mptcp", false, "The same for replicas.").at_start().ignored(TCP),
+    flag("repl-mptcp", false, "Multipath TCP for replication.").at_start().ignored(TCP),
     integer("rdma-port", PORT, 0, "Port for RDMA.").refused(TCP),
-    text("rdma-bind", "", "Its addresses.").ignored(TCP),
-    integer("rdma-completion-vector", (-1, 1024), -1, "Its interrupts.").ignored(TCP),
-    integer("rdma-rx-size", I32, 1 << 20, "Its buffer.").ignored(TCP),
-    text("unixsocketgroup", "", "Group of a socket's file.").at_start().ignored(TCP),
-    integer("tls-auto-reload-interval", I32, 0, "Seconds between looks at certificates.")
-        .ignored("they are looked at every second"),
-    // Gone from Redis as well, but still in files.
-    integer("list-max-ziplist-entries", I64, 512, "Elements of a compact list in Redis 3.0.")
+    text("rdma-bind", "", "Addresses to listen on for RDMA.").ignored(TCP),
+    integer("rdma-completion-vector", (-1, 1024), -1, "RDMA completion vector.").ignored(TCP),
+    integer("rdma-rx-size", I32, 1 << 20, "RDMA receive buffer size.").ignored(TCP),
+    text("unixsocketgroup", "", "Group of the Unix socket file.").at_start().ignored(TCP),
+    integer("tls-auto-reload-interval", I32, 0, "Seconds between checks for changed certificates.")
+        .ignored("certificate files are checked every second"),
+    // Removed from Redis, but still found in configuration files.
+    integer("list-max-ziplist-entries", I64, 512, "Maximum number of elements in a ziplist-encoded list (Redis 3.0).")
         .ignored("see list-max-listpack-size"),
-    memory("list-max-ziplist-value", I64, 64, "Bytes of an element in it.")
+    memory("list-max-ziplist-value", I64, 64, "Maximum element size in a ziplist-encoded list (Redis 3.0).")
         .ignored("see list-max-listpack-size"),
     flag("lua-replicate-commands", true, "Replicate the effects of scripts.")
         .ignored("scripts run on every replica"),

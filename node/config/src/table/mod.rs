@@ -1,4 +1,4 @@
-//! The table of directives, and how to find one in it.
+//! The table of all directives, with lookup by name.
 
 mod cluster;
 mod data;
@@ -11,18 +11,17 @@ mod tls;
 
 use super::directive::Directive;
 
-/// Directives about one subject.
+/// A section of the configuration reference.
 #[derive(Clone, Copy, Debug)]
 pub struct Group {
-    /// The heading in the reference.
     pub title: &'static str,
-    /// A sentence or two under the heading.
+    /// Introductory text below the heading.
     pub introduction: &'static str,
-    /// The directives, in the order of the reference.
+    /// The directives, in display order.
     pub directives: &'static [Directive],
 }
 
-/// All groups, in the order of the reference.
+/// All groups, in display order.
 pub const GROUPS: &[Group] = &[
     network::GROUP,
     cluster::GROUP,
@@ -43,10 +42,11 @@ const COUNT: usize = {
     count
 };
 
-/// All directives: a directive's place here is where a configuration keeps its value.
+/// All directives. A [`Config`](crate::Config) stores each value at the directive's index in this
+/// array.
 pub static DIRECTIVES: [Directive; COUNT] = flatten();
 
-#[expect(clippy::large_stack_arrays, reason = "it is computed by the compiler")]
+#[expect(clippy::large_stack_arrays, reason = "evaluated at compile time")]
 const fn flatten() -> [Directive; COUNT] {
     let mut all = [GROUPS[0].directives[0]; COUNT];
     let (mut group, mut count) = (0, 0);
@@ -61,8 +61,8 @@ const fn flatten() -> [Directive; COUNT] {
     all
 }
 
-/// The place of the directive with this very name; a name that does not exist does not compile
-/// where it is used in a constant.
+/// Returns the index of the directive with exactly this name. In a const context, an unknown name
+/// is a compile error.
 pub(super) const fn index_of(name: &str) -> usize {
     let (mut group, mut count) = (0, 0);
     while group < GROUPS.len() {
@@ -92,12 +92,12 @@ const fn is_equal(a: &[u8], b: &[u8]) -> bool {
     true
 }
 
-/// The place of the directive that goes by `name`, in either case, aliases included.
+/// Returns the index of the directive with this name or alias, ignoring case.
 pub(super) fn find(name: &str) -> Option<usize> {
     DIRECTIVES.iter().position(|directive| directive.is_called(name))
 }
 
-/// The directive that goes by `name`, in either case, aliases included.
+/// Returns the directive with this name or alias, ignoring case.
 pub fn lookup(name: &str) -> Option<&'static Directive> {
     find(name).map(|index| &DIRECTIVES[index])
 }

@@ -1,4 +1,4 @@
-//! Where clients connect, and who may.
+//! Directives for client listeners and authentication.
 
 use super::Group;
 use crate::checks;
@@ -7,7 +7,7 @@ use crate::directive::{Directive, Kind, choice, flag, integer, special, text};
 
 pub(super) const GROUP: Group = Group {
     title: "Network and access",
-    introduction: "Where clients connect, and who may.",
+    introduction: "Client listeners, timeouts and authentication.",
     directives: DIRECTIVES,
 };
 
@@ -15,38 +15,41 @@ const PORT: (i64, i64) = (0, 65535);
 const I32: (i64, i64) = (0, i32::MAX as i64);
 
 const DIRECTIVES: &[Directive] = &[
-    integer("port", PORT, 6379, "TCP port on which clients are served.").nodes_own(),
+    integer("port", PORT, 6379, "TCP port for client connections.").nodes_own(),
     special(
         "bind",
         Kind::Words { default: &["*", "-::*"], check: checks::bind, accumulates: false },
-        "Addresses to listen on; `*` is every one, and a `-` in front forgives an address that this machine does not have.",
+        "Addresses to listen on. `*` means all addresses. A `-` prefix marks an address as \
+         optional, so the node starts even if it is unavailable.",
     )
     .nodes_own(),
     integer(
         "admin-port",
         PORT,
         0,
-        "TCP port of the process for HTTP, on the addresses of `bind`: the dashboard, `/metrics` for Prometheus, `/healthz` and `/readyz`; 0 for none.",
+        "HTTP port for the dashboard, Prometheus `/metrics`, `/healthz` and `/readyz`. There \
+         is one per process, on the `bind` addresses. 0 disables it.",
     )
     .at_start()
     .nodes_own(),
-    integer("tcp-backlog", I32, 511, "How many connections may wait to be accepted.")
+    integer("tcp-backlog", I32, 511, "Length of the TCP accept queue.")
         .at_start()
-        .ignored("1024 may wait, or as many as the kernel lets"),
+        .ignored("the backlog is always 1024, capped by the kernel limit"),
     integer(
         "tcp-keepalive",
         I32,
         300,
-        "Seconds of silence after which a client is probed; 0 for never.",
+        "Idle time in seconds before TCP keepalive probes are sent to a client; 0 disables \
+         them.",
     ),
     integer(
         "timeout",
         I32,
         0,
-        "Seconds of idleness after which a client is disconnected; 0 for never.",
+        "Idle time in seconds after which a client is disconnected; 0 for no limit.",
     ),
-    flag("protected-mode", true, "Serve only clients on this machine while no password is set."),
-    text("requirepass", "", "Password that clients give with `AUTH` or `HELLO`; empty for none.")
+    flag("protected-mode", true, "Accept only local connections while no password is set."),
+    text("requirepass", "", "Password that clients must send with `AUTH` or `HELLO`; empty for none.")
         .sensitive(),
     text(
         "requirepass-file",
@@ -64,32 +67,33 @@ const DIRECTIVES: &[Directive] = &[
         "enable-debug-command",
         Permission::WORDS,
         "no",
-        "Who may use `DEBUG`: nobody, everybody, or clients on this machine.",
+        "Which clients may use `DEBUG`: none, all, or only local connections.",
     )
     .at_start(),
     choice(
         "enable-protected-configs",
         Permission::WORDS,
         "no",
-        "Who may change protected directives with `CONFIG SET`.",
+        "Which clients may change protected directives with `CONFIG SET`: none, all, or only \
+         local connections.",
     )
     .at_start(),
-    text("unixsocket", "", "Path of a socket in the file system.")
+    text("unixsocket", "", "Path of a Unix domain socket.")
         .at_start()
-        .refused("sockets in the file system are not served: use port"),
-    special("unixsocketperm", Kind::Octal { max: 0o777, default: 0 }, "File mode of that socket.")
+        .refused("Unix domain sockets are not supported, use port"),
+    special("unixsocketperm", Kind::Octal { max: 0o777, default: 0 }, "File mode of the Unix domain socket.")
         .at_start()
-        .ignored("sockets in the file system are not served"),
+        .ignored("Unix domain sockets are not supported"),
     text(
         "aclfile",
         "",
-        "File with users and what they may do, one a line, instead of `user` lines.",
+        "ACL file with one user per line, as an alternative to `user` lines.",
     )
     .at_start(),
     choice(
         "acl-pubsub-default",
         &["allchannels", "resetchannels"],
         "resetchannels",
-        "Which channels new users may use: all or none.",
+        "Default pub/sub permissions of new users: all channels or none.",
     ),
 ];

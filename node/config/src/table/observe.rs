@@ -7,22 +7,23 @@ use crate::directive::{Directive, Kind, choice, flag, integer, special, text};
 
 pub(super) const GROUP: Group = Group {
     title: "Logs and statistics",
-    introduction: "What the node tells about itself.",
+    introduction: "Logging, telemetry, slow logs, statistics and keyspace notifications.",
     directives: DIRECTIVES,
 };
 
 const I64: (i64, i64) = (0, i64::MAX);
 
 const DIRECTIVES: &[Directive] = &[
-    choice("loglevel", LogLevel::WORDS, "notice", "How much is logged."),
-    text("logfile", "", "File to which the log is appended; empty for the standard output.")
+    choice("loglevel", LogLevel::WORDS, "notice", "Log verbosity."),
+    text("logfile", "", "File to append log messages to; empty for standard output.")
         .at_start(),
-    choice("log-format", LogFormat::WORDS, "text", "Lines for people, or JSON for machines.")
+    choice("log-format", LogFormat::WORDS, "text", "Log format: human-readable text, or one JSON object per line.")
         .at_start(),
     text(
         "otlp-endpoint",
         "",
-        "Collector of OpenTelemetry to which metrics, logs and traces are sent by HTTP, like `http://localhost:4318`; empty for none.",
+        "URL of the OpenTelemetry collector that receives metrics, logs and traces over \
+         OTLP/HTTP, such as `http://localhost:4318`. Empty disables the export.",
     )
     .checked(checks::collector)
     .at_start(),
@@ -30,43 +31,48 @@ const DIRECTIVES: &[Directive] = &[
         "otlp-trace-one-in",
         I64,
         10_000,
-        "One write in so many is traced to `otlp-endpoint`, and whatever `SLOWLOG` would keep; 0 for only that.",
+        "Trace sampling rate: one in this many writes is traced to `otlp-endpoint`. Commands \
+         slow enough for `SLOWLOG` are always traced. 0 traces only those.",
     ),
     integer(
         "slowlog-log-slower-than",
         (-1, i64::MAX),
         10_000,
-        "Microseconds from which a command is kept in `SLOWLOG`; 0 for all, -1 for none.",
+        "Execution time in microseconds at which a command is recorded in `SLOWLOG`; 0 \
+         records all commands, -1 none.",
     )
     .alias("commandlog-execution-slower-than"),
-    integer("slowlog-max-len", I64, 128, "How many commands `SLOWLOG` keeps.")
+    integer("slowlog-max-len", I64, 128, "Maximum number of `SLOWLOG` entries.")
         .alias("commandlog-slow-execution-max-len"),
     integer(
         "commandlog-request-larger-than",
         (-1, i64::MAX),
         1 << 20,
-        "Bytes from which a request is kept in `COMMANDLOG`; 0 for all, -1 for none.",
+        "Request size in bytes at which a command is recorded in `COMMANDLOG`; 0 records all \
+         commands, -1 none.",
     ),
-    integer("commandlog-large-request-max-len", I64, 128, "How many large requests are kept."),
+    integer("commandlog-large-request-max-len", I64, 128, "Maximum number of large-request entries in `COMMANDLOG`."),
     integer(
         "commandlog-reply-larger-than",
         (-1, i64::MAX),
         1 << 20,
-        "Bytes of a reply from which a command is kept in `COMMANDLOG`; 0 for all, -1 for none.",
+        "Reply size in bytes at which a command is recorded in `COMMANDLOG`; 0 records all \
+         commands, -1 none.",
     ),
     integer(
         "commandlog-large-reply-max-len",
         I64,
         128,
-        "How many commands with large replies are kept.",
+        "Maximum number of large-reply entries in `COMMANDLOG`.",
     ),
     integer(
         "latency-monitor-threshold",
         I64,
         0,
-        "Milliseconds from which an event is kept in `LATENCY`; 0 for none.",
+        "Latency in milliseconds at which an event is recorded for `LATENCY`; 0 disables the \
+         monitor.",
     ),
-    flag("latency-tracking", true, "Keep latency histograms of commands."),
+    flag("latency-tracking", true, "Collect per-command latency histograms."),
     special(
         "cluster-slot-stats-enabled",
         Kind::Choices { of: &["yes", "no", "cpu", "net", "mem"], default: "no" },
@@ -79,12 +85,14 @@ const DIRECTIVES: &[Directive] = &[
             check: checks::percentiles,
             accumulates: false,
         },
-        "Percentiles that `INFO latencystats` shows.",
+        "Percentiles reported by `INFO latencystats`.",
     ),
-    integer("acllog-max-len", I64, 128, "How many refusals `ACL LOG` keeps."),
+    integer("acllog-max-len", I64, 128, "Maximum number of `ACL LOG` entries."),
     special(
         "notify-keyspace-events",
         Kind::KeyspaceEvents,
-        "Events about keys to publish: `K` and/or `E` for the channels, then `g$lshzxetdmn` for the classes, or `A` for most of them. `o`, `c`, `a`, `S`, `T`, `I` and `V` are accepted but publish nothing.",
+        "Keyspace notifications to publish: `K`, `E` or both to select the channels, plus \
+         event classes from `g$lshzxetdmn`, or `A` for all but `m` and `n`. `o`, `c`, `a`, \
+         `S`, `T`, `I` and `V` are accepted but publish nothing.",
     ),
 ];

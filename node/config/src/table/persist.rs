@@ -1,4 +1,4 @@
-//! The log and the snapshots.
+//! Directives for the log, snapshots, archiving and replication with Redis.
 
 use super::Group;
 use crate::checks;
@@ -7,7 +7,8 @@ use crate::directive::{Directive, choice, flag, integer, memory, text};
 
 pub(super) const GROUP: Group = Group {
     title: "Persistence",
-    introduction: "Every write goes through a shard's log; snapshots keep the log short.",
+    introduction: "Every write is appended to the shard's Raft log. Snapshots allow the log to be \
+     compacted.",
     directives: DIRECTIVES,
 };
 
@@ -16,14 +17,14 @@ const MIB: i64 = 1 << 20;
 const GIB: i64 = 1 << 30;
 
 const DIRECTIVES: &[Directive] = &[
-    text("dir", ".", "Directory that holds everything the node keeps; one node at a time uses it.")
+    text("dir", ".", "Data directory. Only one node can use it at a time.")
         .checked(checks::directory)
         .at_start()
         .nodes_own(),
     text(
         "dbfilename",
         "dump.rdb",
-        "File in `dir` that a node takes in if it is new: an RDB file of Redis or Valkey. Never written.",
+        "Redis or Valkey RDB file in `dir` that a new node imports. Never written.",
     )
     .checked(checks::file_name)
     .protected(),
@@ -45,72 +46,85 @@ const DIRECTIVES: &[Directive] = &[
         "appendfsync",
         AppendFsync::WORDS,
         "always",
-        "When the log reaches the disk: before a write is acknowledged, every second, or when the operating system likes. Anything but `always` can lose acknowledged writes if a majority of a shard loses power at once.",
+        "When the log is synced to disk: before each write is acknowledged (`always`), once \
+         per second (`everysec`), or when the operating system decides (`no`). Any value but \
+         `always` can lose acknowledged writes if a quorum of a shard loses power at the same \
+         time.",
     ),
     memory(
         "aof-segment-size",
         (16 * KIB, 4 * GIB),
         64 * MIB,
-        "Bytes after which a new file of the log is begun.",
+        "Size at which a new log segment is started.",
     )
     .at_start(),
     memory(
         "snapshot-log-bytes",
         (MIB, i64::MAX),
         256 * MIB,
-        "Bytes of log after which a snapshot is taken, or twice the size of the last one if that is more.",
+        "Log growth that triggers a snapshot. The threshold is raised to twice the size of \
+         the last snapshot if that is larger.",
     ),
     memory(
         "repl-backlog-size",
         (0, i64::MAX),
         256 * MIB,
-        "Bytes of log that are kept although they are in a snapshot, or as many as that has if they are more: replicas that were away catch up from them. 0 keeps nothing. A Redis that follows the node gets as much of what it missed, up to 16 MiB.",
+        "Amount of log retained after a snapshot so that lagging replicas can catch up, or \
+         the size of the snapshot if that is larger. 0 retains nothing. Also sets the partial \
+         resync backlog for Redis replicas, capped at 16 MiB.",
     ),
     integer(
         "repl-backlog-ttl",
         (0, i64::MAX),
         3600,
-        "Seconds for which it is kept what a Redis that follows the shard has missed, once none does. 0: for ever.",
+        "Seconds for which the partial resync backlog is kept after the last Redis replica \
+         disconnects; 0 keeps it indefinitely.",
     ),
     integer(
         "repl-ping-replica-period",
         (1, i32::MAX as i64),
         10,
-        "Seconds between signs of life to a Redis that follows the node.",
+        "Interval in seconds between heartbeats sent to Redis replicas.",
     )
     .alias("repl-ping-slave-period"),
     integer(
         "repl-timeout",
         (1, i32::MAX as i64),
         60,
-        "Seconds after which a Redis that follows the node and says nothing is given up.",
+        "Seconds after which an unresponsive Redis replica is disconnected.",
     ),
     text(
         "archive-dir",
         "",
-        "Directory, which has to exist, that the shard's log is copied to for `cluster-cli restore --until`. Empty: none. All nodes may share one.",
+        "Existing directory to which the shard's log is archived for point-in-time recovery \
+         (`cluster-cli restore --until`). All nodes may share one directory. Empty disables \
+         archiving.",
     )
     .at_start(),
     integer(
         "archive-timeout",
         (1, i32::MAX as i64),
         60,
-        "Seconds after which an entry of the log is archived, if there are not enough for a whole file before.",
+        "Maximum time in seconds before a log entry is archived, even if there are too few \
+         entries to fill a file.",
     )
     .at_start(),
     memory(
         "archive-backlog-size",
         (MIB, i64::MAX),
         4 * GIB,
-        "Bytes of log that are kept until they are archived. If the archive is full or missing for longer, it will have a gap.",
+        "Maximum amount of log retained while waiting to be archived. If the archive stays \
+         full or unavailable beyond this limit, it will have a gap.",
     )
     .at_start(),
     flag(
         "rdbcompression",
         false,
-        "Compress long strings in snapshots. Redis does so by default, in a process of its own; here it takes time from the node's clients, three to four seconds for a gigabyte.",
+        "Compress long strings in snapshots. Unlike in Redis, this is off by default because \
+         compression runs on the node thread, where it costs three to four seconds per \
+         gigabyte.",
     ),
-    text("masterauth", "", "Password at the server that `REPLICAOF` names.").alias("primaryauth").sensitive(),
+    text("masterauth", "", "Password for the upstream master set with `REPLICAOF`.").alias("primaryauth").sensitive(),
     text("masterauth-file", "", "File that contains the value of `masterauth` on a single line.").at_start(),
-    text("masteruser", "", "User at that server, if not the default one.").alias("primaryuser").sensitive(),
+    text("masteruser", "", "ACL user for the upstream master; empty for the default user.").alias("primaryuser").sensitive(),
 ];

@@ -1,4 +1,4 @@
-//! Files and flags.
+//! Loading from files and flags.
 
 use std::fs;
 use std::path::Path;
@@ -60,8 +60,8 @@ fn what_has_no_effect_is_noticed_unless_it_is_the_default() {
     assert_eq!(
         notices,
         [
-            "quoris.conf:1: save has no effect: snapshots are taken by log size, see snapshot-log-bytes",
-            "quoris.conf:3: rdbchecksum has no effect: snapshots have their own form",
+            "quoris.conf:1: save has no effect: snapshots are triggered by log size, see snapshot-log-bytes",
+            "quoris.conf:3: rdbchecksum has no effect: snapshots use their own file format",
         ]
     );
 }
@@ -72,13 +72,13 @@ fn what_is_wrong_is_told_in_one_line() {
         ("maxmemry 1gb", "quoris.conf:1: unknown directive 'maxmemry', did you mean 'maxmemory'?"),
         (
             "\n\nfrobnicate 1",
-            "quoris.conf:3: unknown directive 'frobnicate', see --help for those there are",
+            "quoris.conf:3: unknown directive 'frobnicate', see --help for the list of directives",
         ),
         ("port", "quoris.conf:1: port: wrong number of arguments"),
         ("port 1 2", "quoris.conf:1: port: wrong number of arguments"),
         (
             "port 7000 # mine",
-            "quoris.conf:1: port: wrong number of arguments; a comment needs a line of its own",
+            "quoris.conf:1: port: wrong number of arguments; comments must be on their own line",
         ),
         ("port 70000", "quoris.conf:1: port: argument must be between 0 and 65535 inclusive"),
         ("port 0x10", "quoris.conf:1: port: argument couldn't be parsed into an integer"),
@@ -96,15 +96,15 @@ fn what_is_wrong_is_told_in_one_line() {
         ("save 900", "quoris.conf:1: save: Invalid save parameters"),
         (
             "tls-protocols \"TLSv1.1 TLSv1.2\"",
-            "quoris.conf:1: tls-protocols: \"TLSv1.1\" is not served: use TLSv1.2, TLSv1.3 or both",
+            "quoris.conf:1: tls-protocols: unsupported protocol \"TLSv1.1\": use TLSv1.2, TLSv1.3 or both",
         ),
         (
             "tls-ciphersuites TLS_AES_256_GCM_SHA384:NULL",
-            "quoris.conf:1: tls-ciphersuites: \"NULL\" is not known: there are TLS_AES_256_GCM_SHA384, TLS_AES_128_GCM_SHA256, TLS_CHACHA20_POLY1305_SHA256",
+            "quoris.conf:1: tls-ciphersuites: unknown cipher suite \"NULL\": expected one of TLS_AES_256_GCM_SHA384, TLS_AES_128_GCM_SHA256, TLS_CHACHA20_POLY1305_SHA256",
         ),
         (
             "replicaof 10.0.0.1 6379",
-            "quoris.conf:1: replicaof: every start would replace the data: say REPLICAOF to the running node",
+            "quoris.conf:1: replicaof: it would replace the data on every restart, send REPLICAOF to the running node instead",
         ),
         ("rename-command FLUSHALL", "quoris.conf:1: rename-command: wrong number of arguments"),
         ("include", "quoris.conf:1: include: wrong number of arguments"),
@@ -161,5 +161,5 @@ fn files_include_files() {
     let looping = directory.path().join("loop.conf");
     fs::write(&looping, format!("include {}\n", looping.display())).expect("write a file");
     let error = Config::load(Some(&looping), &[]).expect_err("a loop").to_string();
-    assert!(error.ends_with("files include each other too deeply"), "{error}");
+    assert!(error.ends_with("includes are nested too deeply"), "{error}");
 }

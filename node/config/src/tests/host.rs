@@ -13,7 +13,7 @@ fn of_nodes(flags: &[&str]) -> Result<Vec<Config>, String> {
 fn each_node_has_the_next_ports_and_its_own_directory() {
     let flags =
         ["--nodes", "3", "--port", "7000", "--dir", "/data", "--cluster-announce-port", "9000"];
-    let nodes = of_nodes(&flags).expect("there are ports");
+    let nodes = of_nodes(&flags).expect("valid port ranges");
     let told: Vec<_> = nodes
         .iter()
         .map(|node| {
@@ -29,14 +29,14 @@ fn each_node_has_the_next_ports_and_its_own_directory() {
         ]
     );
     assert!(nodes.iter().all(|node| node.host_ports() == Some(7000..=7002)));
-    let buses = of_nodes(&["--nodes", "2", "--cluster-port", "8000"]).expect("there are ports");
+    let buses = of_nodes(&["--nodes", "2", "--cluster-port", "8000"]).expect("valid port ranges");
     assert_eq!(buses[1].bus_port(), 8001);
 }
 
 #[test]
 fn a_node_by_itself_is_what_it_always_was() {
     let [node] = &of_nodes(&["--port", "0"]).expect("any port will do")[..] else {
-        panic!("there is one")
+        panic!("expected one node")
     };
     assert_eq!((node.port(), node.host_ports()), (0, None));
 }
@@ -44,13 +44,13 @@ fn a_node_by_itself_is_what_it_always_was() {
 #[test]
 fn ports_that_are_not_there_are_refused() {
     for (flags, expected) in [
-        (["--port", "0"], "several nodes need a port that is not 0"),
-        (["--port", "65535"], "there are no 2 ports from 65535 on"),
-        (["--cluster-port", "65535"], "there are no 2 ports from 65535 on"),
-        (["--cluster-port", "6380"], "2 ports from port and from cluster-port on overlap"),
+        (["--port", "0"], "running several nodes requires a non-zero port"),
+        (["--port", "65535"], "2 consecutive ports starting at 65535 exceed 65535"),
+        (["--cluster-port", "65535"], "2 consecutive ports starting at 65535 exceed 65535"),
+        (["--cluster-port", "6380"], "the ranges of 2 ports starting at port and cluster-port overlap"),
     ] {
         let flags = [&["--nodes", "2"][..], &flags].concat();
-        let error = of_nodes(&flags).expect_err("there are no such ports");
+        let error = of_nodes(&flags).expect_err("invalid port ranges");
         assert_eq!(error, format!("command line: nodes: {expected}"));
     }
 }
@@ -68,6 +68,6 @@ fn any_of_them_writes_the_file_for_all() {
     let new = fs::read_to_string(&path).expect("the file is there");
     assert_eq!(new, old.replace('5', "6"));
 
-    let refused = second.set(&[(b"port", b"7005")], true).expect_err("ports are in a row");
+    let refused = second.set(&[(b"port", b"7005")], true).expect_err("ports must stay consecutive");
     assert!(matches!(refused, SetError::Failed { name, .. } if name == "port"));
 }

@@ -1,4 +1,5 @@
-//! The configuration: the table itself, files and flags, `CONFIG` commands, and a real Redis beside.
+//! Tests of the directive table, file loading and `CONFIG` commands, and comparisons with a real
+//! Redis.
 
 mod files;
 mod host;

@@ -1,5 +1,5 @@
-//! A real Redis answers the same to `CONFIG SET`, and has the same directives and defaults, apart
-//! from those that differ on purpose.
+//! Compares `CONFIG SET` replies, directive names and defaults with a real Redis, apart from
+//! intentional differences.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::Shutdown;
@@ -17,7 +17,7 @@ struct Redis {
 }
 
 impl Redis {
-    /// Starts one on a socket of its own; `None` if the machine has none.
+    /// Starts `redis-server` on a private Unix socket. Returns `None` if it is not installed.
     fn start() -> Option<Redis> {
         let directory = tempfile::tempdir().expect("a directory");
         let started = Command::new("redis-server")
@@ -44,7 +44,7 @@ impl Redis {
         stream.shutdown(Shutdown::Write).expect("shut down");
         let mut output = Vec::new();
         stream.read_to_end(&mut output).expect("receive");
-        Reply::parse(&output).expect("a reply").expect("all of it").0
+        Reply::parse(&output).expect("a reply").expect("a complete reply").0
     }
 }
 
@@ -55,7 +55,7 @@ impl Drop for Redis {
     }
 }
 
-/// What `CONFIG SET` is given; both have to say the same about it, and read the same back.
+/// `CONFIG SET` arguments for which the reply and a following `CONFIG GET` must match Redis.
 const SETTINGS: &[&[&str]] = &[
     &["maxmemory", "1gb"],
     &["maxmemory", "1Kb"],
@@ -136,7 +136,7 @@ const SETTINGS: &[&[&str]] = &[
     &["shutdown-on-sigterm", "soon"],
     &["stream-node-max-entries", "-1"],
     &["tracking-table-max-keys", "-1"],
-    // Last, because from then on Redis asks for it.
+    // Must be last: Redis requires authentication afterwards.
     &["requirepass", "a b"],
 ];
 
@@ -166,17 +166,17 @@ fn settings_are_answered_alike() {
     }
 }
 
-/// Directives with another default, and why.
+/// Directives whose value intentionally differs from Redis's default.
 const DIFFERENT: &[&str] = &[
-    // Durable, and a cluster, from the start.
+    // Quoris is durable and clustered by default.
     "appendonly",
     "cluster-enabled",
     "cluster-node-timeout",
-    // Replicas that were away catch up from the log on the disk, not from memory.
+    // Lagging replicas catch up from the on-disk log, not from memory.
     "repl-backlog-size",
-    // There is no other process that could do it.
+    // There is no forked child process to do the compression.
     "rdbcompression",
-    // The bus needs no certificates.
+    // The cluster bus can use TLS without configured certificates.
     "tls-cluster",
     // Set by this test.
     "dir",

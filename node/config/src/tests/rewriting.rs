@@ -4,8 +4,8 @@ use std::fs;
 
 use crate::{Config, RewriteError};
 
-/// Loads `old`, sets `pairs`, and returns what the file says after a rewrite. The line with the
-/// directory, which is another one each time, is left out.
+/// Loads `old`, sets `pairs` and returns the file contents after a rewrite. Omits the `dir` line,
+/// which varies between runs.
 fn rewritten(old: &str, pairs: &[(&str, &str)]) -> String {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("quoris.conf");
@@ -16,11 +16,11 @@ fn rewritten(old: &str, pairs: &[(&str, &str)]) -> String {
     config.set(&pairs, true).expect("valid values");
     config.rewrite().expect("a rewrite");
     let new = fs::read_to_string(&path).expect("the file is there");
-    let again = Config::load(Some(&path), &[]).expect("what was written is valid");
-    assert_eq!(again.get(["*"]), config.get(["*"]), "what was written says the same");
+    let again = Config::load(Some(&path), &[]).expect("the rewritten file is valid");
+    assert_eq!(again.get(["*"]), config.get(["*"]), "the rewritten file preserves all values");
     config.rewrite().expect("a second rewrite");
-    assert_eq!(fs::read_to_string(&path).expect("the file is there"), new, "nothing is left to do");
-    assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 1, "no file is left");
+    assert_eq!(fs::read_to_string(&path).expect("the file is there"), new, "rewriting is idempotent");
+    assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 1, "no temporary file remains");
     new.split_inclusive('\n').filter(|line| !line.starts_with("dir ")).collect()
 }
 
@@ -76,11 +76,11 @@ fn lines_that_are_not_understood_become_comments() {
     let path = directory.path().join("quoris.conf");
     fs::write(&path, "port 1\n").expect("write the file");
     let config = Config::load(Some(&path), &[]).expect("a valid file");
-    fs::write(&path, "bogus 1\nrequirepass \"x\n").expect("somebody edits the file");
+    fs::write(&path, "bogus 1\nrequirepass \"x\n").expect("edit the file");
     config.rewrite().expect("a rewrite");
     let new = fs::read_to_string(&path).expect("the file is there");
     assert!(new.starts_with("# ??? bogus 1\n# ??? requirepass \"x\n# Generated"), "{new}");
-    fs::remove_file(&path).expect("somebody removes the file");
+    fs::remove_file(&path).expect("remove the file");
     config.rewrite().expect("a rewrite");
     assert!(path.exists());
 }

@@ -32,7 +32,7 @@ fn all_are_set_or_none() {
         [("maxmemory", "1"), ("Maxmemory", "2")],
         [("client-output-buffer-limit", "normal 1 1 1"), ("save", "x")],
     ] {
-        set(&mut config, &pairs).expect_err("one is wrong");
+        set(&mut config, &pairs).expect_err("one pair is invalid");
         assert_eq!(config.get(["*"]), before, "{pairs:?}");
     }
 }
@@ -76,7 +76,7 @@ fn protected_directives_need_permission() {
 fn all_policies_of_redis_8_are_listed_in_its_order() {
     let refused = Config::default().set(&[(b"maxmemory-policy", b"foo")], false);
     assert_eq!(
-        refused.expect_err("there is none of this name").to_string(),
+        refused.expect_err("unknown policy").to_string(),
         "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - argument(s) must be \
          one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, volatile-lrm, \
          allkeys-lru, allkeys-lfu, allkeys-random, allkeys-lrm, noeviction"
@@ -99,7 +99,7 @@ fn patterns_find_names_once() {
             "maxmemory-eviction-tenacity",
         ]
     );
-    assert_eq!(names(&["PORT", "port"]), ["PORT"], "as it was asked for");
+    assert_eq!(names(&["PORT", "port"]), ["PORT"], "the caller's spelling is kept");
     assert_eq!(names(&["*-ziplist-value"]).len(), 3, "aliases are names");
     assert!(names(&["nonsense", "non*"]).is_empty());
     assert!(names(&["*"]).len() > 200);

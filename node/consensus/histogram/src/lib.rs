@@ -1,9 +1,10 @@
-//! Stands in for the crate `base2histogram`, and counts nothing.
+//! No-op replacement for the `base2histogram` crate.
 //!
-//! openraft fills histograms about itself even without its feature `runtime-stats`, which is the only way
-//! to read them. The first one makes tables for sixteen precisions, 29 MB in all: more than everything
-//! else in an empty node. Here is what openraft names and no more, so that a release which wants more
-//! does not compile. This can go once either crate makes only what is used.
+//! openraft fills internal histograms even without its `runtime-stats` feature, which is the only
+//! way to read them. Creating the first one allocates tables for sixteen precisions, 29 MB in
+//! total, which is more than the rest of an empty node. This crate provides only the items that
+//! openraft uses, so an openraft release that needs more fails to compile. Remove it once either
+//! crate allocates only what is used.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -26,7 +27,7 @@ impl<T> Histogram<T> {
     }
 }
 
-/// All zero.
+/// Percentiles of an empty histogram: all zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -46,7 +47,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// A chart of nothing.
+/// A chart that renders as an empty string.
 #[derive(Debug, Default)]
 pub struct AsciiChart;
 

@@ -1,4 +1,5 @@
-//! The calls beside replication, as the server implements them.
+//! The admin service of the cluster bus: forwarded proposals, leader announcements, pings and
+//! leadership transfer requests.
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
@@ -14,14 +15,13 @@ use tonic::{Request, Response, Status};
 use super::admission::Caller;
 use crate::types::{GroupId, RaftId};
 
-/// "I lead this shard now."
+/// A node's announcement that it has become the leader of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
     /// The shard's group.
     pub shard: GroupId,
-    /// Who leads it.
     pub leader: RaftId,
-    /// Since which term. An announcement of an older term is to be ignored.
+    /// The leader's term. Announcements from older terms must be ignored.
     pub term: u64,
 }
 
@@ -37,49 +37,46 @@ pub enum ProposeError {
     /// It may or may not take effect.
     #[error("outcome unknown")]
     Unknown,
-    /// The state machine refused it, and this is what it says.
+    /// The state machine rejected it with this reply.
     #[error("refused: {}", String::from_utf8_lossy(.0))]
     Refused(Bytes),
 }
 
-/// What a node does for its peers, supplied by the server. It lives on the node
-/// thread.
+/// Handler for the admin RPCs, implemented by the server. Runs on the node thread.
 pub trait Admin: 'static {
     /// The id of the cluster that this node belongs to.
     fn cluster_id(&self) -> String;
 
-    /// This node.
     fn raft_id(&self) -> RaftId;
 
-    /// Proposes `payload` to the group, if this node leads it, and waits until
-    /// it has been applied. The bytes are whatever the proposer's node
-    /// understands.
+    /// Proposes the opaque `payload` to the group if this node is its leader, and waits until it
+    /// has been applied.
     fn propose(
         &self,
         group: GroupId,
         payload: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, ProposeError>>;
 
-    /// A peer says that it leads a shard.
+    /// Handles a peer's announcement that it leads a shard.
     fn announce(&self, announcement: Announcement);
 
-    /// A peer asks whether this node is there, and says how it is itself. The
-    /// answer says the same about this node; both are whatever the servers
-    /// understand. `at`: where the question comes from.
+    /// Handles a ping from the IP address `at`. `news` is the peer's opaque status, and the result
+    /// is this node's.
     fn ping(&self, from: RaftId, at: IpAddr, news: Bytes) -> Bytes {
         let _ = (from, at, news);
         Bytes::new()
     }
 
-    /// An authenticated peer of another cluster expected a different node at this address.
+    /// Called when an authenticated peer of another cluster expected a different node at this
+    /// address.
     fn claim(&self, cluster_id: &str) {
         let _ = cluster_id;
     }
 
-    /// Makes `to` the leader of the group, if this node leads it. Completes
-    /// when that has begun, or with the reason why it has not.
+    /// Transfers leadership of the group to `to`, if this node is the leader. Completes once the
+    /// transfer has started, or with the reason why it has not.
     fn hand_over(&self, group: GroupId, to: RaftId) -> LocalBoxFuture<'static, Result<(), String>> {
-        let reason = format!("nobody can make {to:016x} the leader of {group} here");
+        let reason = format!("this node cannot transfer leadership of {group} to {to:016x}");
         Box::pin(std::future::ready(Err(reason)))
     }
 }
@@ -123,7 +120,7 @@ impl Service for AdminService {
         request: Request<wire::PingRequest>,
     ) -> Result<Response<wire::PingReply>, Status> {
         let caller = request.extensions().get::<Arc<Caller>>().map(|caller| caller.source);
-        let at = caller.ok_or_else(|| Status::internal("a call from nowhere"))?;
+        let at = caller.ok_or_else(|| Status::internal("the caller's address is unknown"))?;
         let wire::PingRequest { cluster_id, from, news, to } = request.into_inner();
         self.check(&cluster_id).inspect_err(|_| {
             if to.is_some_and(|to| to != self.0.raft_id()) {

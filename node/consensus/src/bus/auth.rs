@@ -1,5 +1,5 @@
-//! Who may call: whoever knows the cluster's secret. It travels as metadata of
-//! every call and is compared in constant time.
+//! Authenticates cluster bus calls. The cluster secret is sent as metadata with every call and
+//! compared in constant time.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,15 +18,14 @@ const KEY: &str = "quoris-secret";
 pub struct Secret(String);
 
 impl Secret {
-    /// Letters, digits and punctuation of ASCII, at least one character; `None`
-    /// for anything else.
+    /// Returns `None` unless `text` is a non-empty string of ASCII letters, digits and punctuation.
     pub fn new(text: impl Into<String>) -> Option<Self> {
         let text = text.into();
         let fits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
         fits.then_some(Self(text))
     }
 
-    /// The secret itself.
+    /// Returns the secret in plain text.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -38,7 +37,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Puts the secret on every call.
+/// Client interceptor that adds the secret to every call.
 #[derive(Clone)]
 pub(crate) struct Credentials(Option<MetadataValue<Ascii>>);
 
@@ -62,7 +61,7 @@ impl Interceptor for Credentials {
     }
 }
 
-/// Turns away whoever does not know the secret.
+/// Server interceptor that rejects calls without the correct secret.
 #[derive(Clone)]
 pub(super) struct Gate(Option<Secret>);
 

@@ -1,21 +1,21 @@
-//! When this node last heard from a leader of a group, so that the next one can
-//! tell for how long there was none.
+//! Tracks the last contact with a group's leader, so that the next leader can tell how long the
+//! group had none.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-/// Cheap to clone; all clones are the same.
+/// Clones share the timestamp.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heard(Arc<Mutex<Option<Instant>>>);
 
 impl Heard {
-    /// A leader has sent something.
+    /// Records that a request from a leader has arrived.
     pub(super) fn note(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// When that was last; `None` if it never was in this life.
+    /// Returns the time of the last contact, or `None` if there has been none since startup.
     pub(crate) fn last(&self) -> Option<Instant> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,7 +1,7 @@
-//! A snapshot that is being received.
+//! Receives snapshots from other members.
 //!
-//! What has arrived when a connection breaks is kept, and the leader, or the
-//! next one if it has the very same file, goes on where it stopped.
+//! The bytes received before a connection breaks are kept. The leader, or a later leader with an
+//! identical file, resumes at that offset.
 
 use std::sync::{Arc, Mutex as Shared, PoisonError};
 
@@ -13,10 +13,10 @@ use tonic::{Status, Streaming};
 
 use crate::image::{Image, ImageStore};
 
-/// Images that are kept in memory are small.
+/// Size limit for a snapshot that is held in memory.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// Written to the disk at once.
+/// Size of one write to the disk.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Receives one snapshot at a time. Cheap to clone.
@@ -26,8 +26,7 @@ pub(crate) struct Incoming {
     partial: Arc<Mutex<Option<Partial>>>,
 }
 
-/// A file of which the beginning is there. A thread may still be writing to it when the connection
-/// that its bytes came from is gone.
+/// A partially received file. A thread may still be writing to it after its connection has closed.
 #[derive(Clone)]
 struct Partial {
     of: Identity,
@@ -35,7 +34,7 @@ struct Partial {
 }
 
 impl Partial {
-    /// Calls `f` with the file, unless an earlier call has taken it away.
+    /// Calls `f` with the locked file, which is `None` once it has been finished or abandoned.
     fn with<T>(
         &self,
         f: impl FnOnce(&mut Option<PartialSnapshot>) -> Result<T, SnapshotError>,
@@ -50,7 +49,7 @@ impl Partial {
     }
 }
 
-/// What tells one image from all others.
+/// Identifies a snapshot, so that only a transfer of the same file is resumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Identity {
     last: Option<wire::LogId>,
@@ -70,19 +69,19 @@ impl Incoming {
         Self { images, partial: Arc::default() }
     }
 
-    /// This node's own snapshots.
     pub(super) fn images(&self) -> &ImageStore {
         &self.images
     }
 
-    /// How many bytes of a snapshot are there. Waits for a transfer that is under way.
+    /// Returns how many bytes of this snapshot have been received. Waits for a transfer in progress
+    /// to end.
     pub(super) async fn received(&self, header: &wire::SnapshotHeader) -> u64 {
         let partial = self.partial.lock().await;
         let same = partial.as_ref().filter(|partial| partial.of == Identity::of(header));
         same.map_or(0, Partial::received)
     }
 
-    /// Receives the rest of a snapshot, and makes it one of this node's if it is a file.
+    /// Receives the rest of a snapshot. A file is added to this node's snapshots.
     pub(crate) async fn receive(
         &self,
         header: &wire::SnapshotHeader,
@@ -102,9 +101,9 @@ impl Incoming {
             let file = file.map_err(|error| Status::internal(error.to_string()))?;
             *kept = Some(Partial { of, file: Arc::new(Shared::new(Some(file))) });
         }
-        let partial = kept.clone().expect("there is one now");
+        let partial = kept.clone().expect("a partial file was just set");
         let mut received = header.offset;
-        tracing::info!("receiving a snapshot of {} bytes, from byte {received} on", of.total_bytes);
+        tracing::info!(total_bytes = of.total_bytes, offset = received, "receiving a snapshot");
         loop {
             let data = next_data(inbound).await?;
             if data.is_empty() {
@@ -128,18 +127,18 @@ impl Incoming {
             partial.with(|file| file.take().map(|file| file.finish(of.checksum)).transpose())
         };
         let file = offload.run(finish).await??;
-        file.map(Image::File).ok_or_else(|| Status::aborted("somebody else has finished it"))
+        file.map(Image::File).ok_or_else(|| Status::aborted("another transfer has finished the snapshot"))
     }
 }
 
-/// Up to [`WRITE_BYTES`] or a little more; nothing at the end.
+/// Reads chunks until at least [`WRITE_BYTES`] have arrived or the stream ends. Empty at the end.
 async fn next_data(inbound: &mut Streaming<wire::SnapshotChunk>) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
     while bytes.len() < WRITE_BYTES
         && let Some(chunk) = inbound.message().await?
     {
         let Some(Part::Data(data)) = chunk.part else {
-            return Err(Status::invalid_argument("a second header"));
+            return Err(Status::invalid_argument("unexpected second snapshot header"));
         };
         bytes.extend_from_slice(&data);
     }
@@ -151,7 +150,7 @@ async fn receive_whole(
     inbound: &mut Streaming<wire::SnapshotChunk>,
 ) -> Result<Image, Status> {
     if header.total_bytes > BYTES_MAX {
-        return Err(Status::invalid_argument("the snapshot is impossibly large"));
+        return Err(Status::invalid_argument("the snapshot exceeds the size limit"));
     }
     let mut bytes = Vec::new();
     loop {

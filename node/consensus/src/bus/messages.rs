@@ -1,5 +1,4 @@
-//! The receiving side of what clients publish on other nodes, as the server
-//! implements it.
+//! The Pub/Sub service of the cluster bus, which receives messages published on other nodes.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -14,29 +13,27 @@ use tonic::{Request, Response, Status, Streaming};
 use super::raft::turned_true;
 use crate::types::RaftId;
 
-/// What a peer sends, in its order. It ends with the connection.
+/// The batches that a peer sends, in order. Ends when the connection closes.
 pub type Parcels = LocalBoxStream<'static, wire::Parcel>;
 
-/// What a node wants to be sent, in the order of the changes.
+/// Changes to the channels and patterns that a node subscribes to, in order.
 pub type Interests = LocalBoxStream<'static, wire::Interest>;
 
-/// What a node does with messages of its peers, supplied by the server. It
-/// lives on the node thread.
+/// Handler for Pub/Sub streams from peers, implemented by the server. Runs on the node thread.
 pub trait Messages: 'static {
     /// The id of the cluster that this node belongs to.
     fn cluster_id(&self) -> String;
 
-    /// This node.
     fn raft_id(&self) -> RaftId;
 
-    /// `from` has opened a stream. What is returned is sent to it for as long
-    /// as the stream lives.
+    /// Accepts a stream from the node `from`. The returned stream is sent to that node while the
+    /// connection lasts.
     fn accept(&self, from: RaftId, parcels: Parcels) -> Interests;
 }
 
 pub(super) struct Service {
     pub(super) messages: SendWrapper<Rc<dyn Messages>>,
-    /// Turns true when the bus shuts down.
+    /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
 
@@ -53,7 +50,7 @@ impl Serve for Service {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
         let from = self.check(first.and_then(|first| first.introduction))?;
-        // A stream that breaks has ended, whatever the reason.
+        // Any error ends the stream.
         let parcels = inbound.take_while(|parcel| std::future::ready(parcel.is_ok()));
         let parcels = parcels.filter_map(|parcel| std::future::ready(parcel.ok()));
         let parcels = parcels.take_until(turned_true(self.closed.clone()));
@@ -66,7 +63,7 @@ impl Serve for Service {
 impl Service {
     fn check(&self, introduction: Option<wire::Introduction>) -> Result<RaftId, Status> {
         let Some(wire::Introduction { cluster_id, from, to }) = introduction else {
-            return Err(Status::invalid_argument("a stream of messages starts with a name"));
+            return Err(Status::invalid_argument("a Pub/Sub stream must start with the sender's identity"));
         };
         if cluster_id != self.messages.cluster_id() {
             return Err(Status::failed_precondition("this node is in another cluster"));

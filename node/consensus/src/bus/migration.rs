@@ -1,4 +1,4 @@
-//! The receiving side of slots that move here, as the server implements it.
+//! The migration service of the cluster bus, which receives slots from a source shard.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -12,24 +12,23 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::raft::turned_true;
 
-/// What the source of a migration sends, in its order. It ends with the connection.
+/// The chunks that the source shard sends, in order. Ends when the connection closes.
 pub type Consignment = LocalBoxStream<'static, wire::Parcel>;
 
-/// What the target answers.
+/// The target shard's acknowledgments.
 pub type Receipts = LocalBoxStream<'static, wire::Receipt>;
 
-/// What a node does with slots that other shards send, supplied by the server. It lives on the node
-/// thread.
+/// Handler for incoming slot migrations, implemented by the server. Runs on the node thread.
 pub trait Arrivals: 'static {
-    /// A leader of another shard has opened a stream, which is for this node and cluster. What is
-    /// returned is sent to it for as long as the stream lives.
+    /// Accepts a stream from the leader of a source shard, after its cluster and target node have
+    /// been checked. The returned stream is sent back while the connection lasts.
     fn accept(&self, opening: wire::Opening, parcels: Consignment) -> Receipts;
 }
 
 pub(super) struct Service {
     pub(super) arrivals: SendWrapper<Rc<dyn Arrivals>>,
     pub(super) admin: SendWrapper<Rc<dyn super::Admin>>,
-    /// Turns true when the bus shuts down.
+    /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
 
@@ -46,7 +45,7 @@ impl Serve for Service {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
         let opening = self.check(first.and_then(|first| first.opening))?;
-        // A stream that breaks has ended, whatever the reason.
+        // Any error ends the stream.
         let parcels = inbound.take_while(|parcel| std::future::ready(parcel.is_ok()));
         let parcels = parcels.filter_map(|parcel| std::future::ready(parcel.ok()));
         let parcels = parcels.take_until(turned_true(self.closed.clone()));
@@ -59,7 +58,7 @@ impl Serve for Service {
 impl Service {
     fn check(&self, opening: Option<wire::Opening>) -> Result<wire::Opening, Status> {
         let Some(opening) = opening else {
-            return Err(Status::invalid_argument("a stream of parcels starts with what it is for"));
+            return Err(Status::invalid_argument("a migration stream must start with a header"));
         };
         if opening.cluster_id != self.admin.cluster_id() {
             return Err(Status::failed_precondition("this node is in another cluster"));

@@ -1,5 +1,5 @@
-//! The bus: the one gRPC endpoint of a node, where its peers reach all of its
-//! groups.
+//! The server side of the cluster bus: the gRPC endpoint through which peers reach all groups of a
+//! node.
 
 mod accept;
 mod admin;
@@ -48,19 +48,17 @@ use crate::types::RaftId;
 /// Names the responding node, so that a caller notices when an address has been reused.
 const RESPONDER_HEADER: &str = "quoris-node";
 
-/// What answers on the bus. Built once, then [served](Bus::serve).
+/// The services of the cluster bus. Run them with [`Bus::serve`].
 pub struct Bus {
-    /// The cluster's secret. Without one, every peer is refused: a node that
-    /// is alone has none to talk to.
+    /// The cluster secret. Without one the node is standalone and rejects all calls.
     pub secret: Option<Secret>,
-    /// The groups that peers may talk to; they may come and go.
+    /// The groups that peers can call. Groups may be added and removed while serving.
     pub groups: Registry,
-    /// Implements the calls beside replication.
+    /// Handles the RPCs other than replication.
     pub admin: Rc<dyn Admin>,
-    /// Takes in what clients of other nodes publish; without one, such streams
-    /// are refused.
+    /// Receives Pub/Sub messages from other nodes. If `None`, such streams are rejected.
     pub messages: Option<Rc<dyn Messages>>,
-    /// Takes in slots that move to this node's shard; without one, such streams are refused.
+    /// Receives slots that migrate to this node's shard. If `None`, such streams are rejected.
     pub arrivals: Option<Rc<dyn Arrivals>>,
     /// Supplies the TLS settings and timeouts, which are the same in both directions.
     pub peers: Peers,
@@ -69,10 +67,10 @@ pub struct Bus {
 }
 
 impl Bus {
-    /// Answers until `shutdown` completes, and then ends the open streams.
+    /// Serves until `shutdown` completes, then ends the open streams.
     ///
     /// # Errors
-    /// If the server breaks down; a connection that does is only closed.
+    /// Returns an error if the server fails. A failed connection is only closed.
     pub async fn serve<T: Transport>(
         self,
         listener: T::Listener,

@@ -1,5 +1,5 @@
-//! The receiving side of replication: finds the group, translates, and hands
-//! over to openraft.
+//! The Raft service of the cluster bus: routes each request to its group, decodes it and passes it
+//! to openraft.
 
 use std::io;
 use std::pin::Pin;
@@ -24,12 +24,12 @@ use crate::codec::{self, Malformed};
 use crate::network::{Snapshot, pieces, snapshot};
 use crate::types::{LogId, SnapshotMeta, TypeConfig, Vote, supersedes};
 
-/// Between two looks whether a snapshot that somebody waits for is there.
+/// Poll interval while waiting for a snapshot that a peer has requested.
 const LOOK: Duration = Duration::from_secs(1);
 
 pub(super) struct RaftService {
     pub(super) groups: Registry,
-    /// Turns true when the bus shuts down.
+    /// Becomes true when the bus shuts down.
     pub(super) closed: watch::Receiver<bool>,
 }
 
@@ -48,7 +48,7 @@ impl Raft for RaftService {
     ) -> Result<Response<Replies>, Status> {
         let mut inbound = request.into_inner();
         let first = inbound.message().await?;
-        let mut first = first.ok_or_else(|| Status::invalid_argument("nothing was sent"))?;
+        let mut first = first.ok_or_else(|| Status::invalid_argument("the append stream is empty"))?;
         let member = self.groups.find(first.route.take())?;
         meet_leader(&member, codec::vote_from_wire(first.vote)?, first.view.take()).await?;
         let messages = stream::once(async { Ok(first) }).chain(inbound);
@@ -111,7 +111,7 @@ impl Raft for RaftService {
         let Some(wire::SnapshotChunk { part: Some(Part::Header(mut header)) }) =
             inbound.message().await?
         else {
-            return Err(Status::invalid_argument("a snapshot starts with its header"));
+            return Err(Status::invalid_argument("a snapshot stream must start with a header"));
         };
         let member = self.groups.find(header.route.take())?;
         let vote = codec::vote_from_wire(header.vote)?;
@@ -186,10 +186,10 @@ fn refuse_if_recovering(member: &Member) -> Result<(), Status> {
     Ok(())
 }
 
-/// Stops the group if its leader has other entries where this node has applied some already.
+/// Stops the group if the leader's log conflicts with entries that this node has applied.
 ///
-/// Raft rules that out, unless a majority forgets what it has confirmed. openraft does not look at
-/// what it knows to be committed, and would go on with a state that no other replica has.
+/// Raft rules this out unless a quorum loses entries that it has acknowledged. openraft does not
+/// recheck entries that it knows to be committed, and would continue with a diverged state.
 fn check_history(
     member: &Member,
     leader: Vote,
@@ -198,19 +198,19 @@ fn check_history(
     let applied = {
         let metrics = member.raft.metrics();
         let metrics = metrics.borrow_watched();
-        // A leader that was deposed may well have other entries.
+        // Conflicting entries from a deposed leader are normal.
         metrics.last_applied.filter(|_| leader.leader_id.term >= metrics.current_term)
     };
     let found = applied.and_then(|own| entries.find(|entry| supersedes(*entry, own)));
     let Some(LogId { index, .. }) = found else { return Ok(()) };
     let problem = io::Error::other(format!(
-        "this node has writes that its shard has lost, at entry {index}: a majority lost power \
-         before it had synced them; `cluster-cli repair` gives it the state of the others"
+        "this node has writes that its shard has lost, at entry {index}: a quorum lost power \
+         before syncing them; run `cluster-cli repair` to resync it from the other replicas"
     ));
     Err(Status::data_loss(member.fault.raise("follow the leader", problem).to_string()))
 }
 
-/// This node's newest snapshot, once that holds everything up to `index`.
+/// Returns this node's newest snapshot once it covers `index`, triggering a new one if necessary.
 async fn snapshot_of(member: &Member, index: u64) -> Result<Snapshot, Status> {
     loop {
         let newest = member.incoming.images().newest();
@@ -222,8 +222,8 @@ async fn snapshot_of(member: &Member, index: u64) -> Result<Snapshot, Status> {
         }
         let raft = &member.raft;
         let arrival = raft.wait(Some(LOOK));
-        match arrival.applied_index_at_least(Some(index), "it is here").await {
-            // One that is being written already may be too old; then the next one will do.
+        match arrival.applied_index_at_least(Some(index), "the index is applied").await {
+            // A snapshot in progress may be too old. The next iteration then triggers another.
             Ok(_) => raft.trigger().snapshot().await.map_err(|fatal| stopped(&fatal))?,
             Err(WaitError::Timeout(..)) => continue,
             Err(WaitError::ShuttingDown) => {
@@ -233,15 +233,15 @@ async fn snapshot_of(member: &Member, index: u64) -> Result<Snapshot, Status> {
         let is_taken = |metrics: &RaftMetrics<TypeConfig>| {
             metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index)
         };
-        // Whether it is there is looked up anew.
+        // The next iteration checks the result.
         let _ = raft.wait(Some(LOOK)).metrics(is_taken, "a snapshot").await;
     }
 }
 
 impl RaftService {
-    /// A node that has just restarted may have promised a leader its loyalty
-    /// and forgotten: until that promise must have run out, it elects nobody.
-    /// An election that the leader itself asked for breaks no promise.
+    /// Decodes a vote request, or rejects it while this node is recovering or quarantined. A
+    /// restarted node must not vote until any lease that it granted has expired, except in a
+    /// leadership transfer.
     fn admit(
         &self,
         request: wire::VoteRequest,
@@ -249,7 +249,7 @@ impl RaftService {
         let member = self.groups.find(request.route)?;
         refuse_if_recovering(&member)?;
         if member.quarantine.is_in_force() && !request.leadership_transfer {
-            return Err(Status::unavailable("restarted: older leases may still run"));
+            return Err(Status::unavailable("this node has restarted and earlier leases may still be valid"));
         }
         let mut vote = VoteRequest::new(
             codec::vote_from_wire(request.vote)?,
@@ -279,13 +279,12 @@ fn decode_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<Ty
     })
 }
 
-/// Ends the stream at the first request that is none. The leader, left without
-/// a reply, opens another.
+/// Ends the stream at the first invalid request. The leader gets no reply and opens a new stream.
 fn until_bad<T>(_: &mut (), request: Result<T, Status>) -> std::future::Ready<Option<T>> {
     std::future::ready(match request {
         Ok(request) => Some(request),
         Err(status) => {
-            tracing::debug!("append stream ended: {}", status.message());
+            tracing::debug!(error = status.message(), "append stream ended");
             None
         }
     })
@@ -307,7 +306,7 @@ fn encode_append(
 }
 
 pub(super) async fn turned_true(mut flag: watch::Receiver<bool>) {
-    // An error means that the sender is gone, which is as final.
+    // A dropped sender counts as true.
     let _ = flag.wait_for(|is_true| *is_true).await;
 }
 

@@ -1,4 +1,4 @@
-//! Which groups this node takes part in, so that a call finds its group.
+//! Routes cluster bus calls to the groups that this node is a member of.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::quarantine::Quarantine;
 use crate::runtime::Scope;
 use crate::types::{GroupId, Raft, RaftId};
 
-/// The groups of a node. Cheap to clone; all clones are the same registry.
+/// The running groups of a node. Clones share the registry.
 #[derive(Clone, Default)]
 pub struct Registry(Arc<Mutex<BTreeMap<GroupId, Member>>>);
 
@@ -40,12 +40,11 @@ pub(crate) struct Member {
     pub(crate) lease: Duration,
     pub(crate) clock: NodeClock,
     pub(crate) scope: Scope,
-    /// A snapshot that is being received.
     pub(crate) incoming: Incoming,
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) heard: Heard,
     pub(crate) fault: Fault,
-    /// Turns true when the group leaves the registry.
+    /// Becomes true when the group is unregistered.
     pub(crate) left: watch::Receiver<bool>,
 }
 
@@ -58,12 +57,11 @@ pub(crate) struct Registration {
 }
 
 impl Registry {
-    /// A registry without groups.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Enters a group; `None` if it is there already.
+    /// Registers a group. Returns `None` if it is already registered.
     pub(crate) fn enter(
         &self,
         group: GroupId,
@@ -78,8 +76,8 @@ impl Registry {
         Some(Registration { registry: self.clone(), group, leave })
     }
 
-    /// The group that a call is for. A call that is for another cluster or
-    /// node, or for a group that is not here, is refused.
+    /// Looks up the group that a call addresses. Rejects a call for another cluster, another node
+    /// or an unknown group.
     pub(super) fn find(&self, route: Option<Route>) -> Result<Member, Status> {
         let route = route.ok_or_else(|| Status::invalid_argument("route is missing"))?;
         let group = GroupId(route.group_id);

@@ -1,4 +1,4 @@
-//! What the pulse repeats for a group, kept in step with its leadership.
+//! Keeps the watchdog's heartbeats for a group consistent with the group's leadership.
 
 use quoris_proto::raft as wire;
 
@@ -7,7 +7,7 @@ use crate::lease::Lease;
 use crate::pulse::{Beat, Pulse};
 use crate::types::{GroupId, RaftId};
 
-/// Tells the pulse, if there is one, whom to reassure.
+/// Configures the watchdog, if there is one, for one group.
 #[derive(Clone)]
 pub(super) struct Beats {
     pub(super) pulse: Option<Pulse>,
@@ -17,7 +17,7 @@ pub(super) struct Beats {
 }
 
 impl Beats {
-    /// Repeats the heartbeats of the term that this node leads.
+    /// Sets a heartbeat for every other voter if this node is the leader, and none otherwise.
     pub(super) fn follow(&self, standing: &Standing, lease: &Lease) {
         let Some(pulse) = &self.pulse else { return };
         let led = lease.led_term().filter(|_| standing.fault.is_none());
@@ -37,7 +37,7 @@ impl Beats {
         pulse.set_beats(&self.group, beats.unwrap_or_default());
     }
 
-    /// Repeats nothing until the standing changes.
+    /// Disables the heartbeats until the next update.
     pub(super) fn hush(&self) {
         if let Some(pulse) = &self.pulse {
             pulse.set_beats(&self.group, Vec::new());

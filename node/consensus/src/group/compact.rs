@@ -1,9 +1,10 @@
-//! Takes snapshots and cuts the log when it is time.
+//! Log compaction: triggers snapshots and purges the log.
 //!
-//! Two things hold a cut up, and neither for ever. What is to be archived stays until it is, or until it
-//! is more than the operator allows. And openraft does not cut off what it is sending: a follower that
-//! is slower than the shard would so keep the whole log of its leader. If one cut is not done when the
-//! next is due, such followers are cut off instead, and get a snapshot.
+//! Two things can delay a purge, both for a limited time. Unarchived entries are retained until
+//! they are archived or exceed the configured backlog. Also, openraft does not purge entries that
+//! it is replicating, so a slow follower could pin the leader's whole log. If a purge is still
+//! pending when the next is due, replication to such followers is aborted and they receive a
+//! snapshot.
 
 use std::time::Duration;
 
@@ -22,18 +23,20 @@ use crate::world::World;
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
-/// How long openraft may take to cut the log when nothing is in its way any more.
+/// How long to wait for a purge after slow followers have been cut off.
 const CUT: Duration = Duration::from_secs(10);
 
-/// Followers that have to be further than this, or are sent no entries any more. Cheap to clone.
+/// The index below which replication streams are aborted, so that the log can be purged. Cheap to
+/// clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stragglers(watch::Sender<u64>);
 
 impl Stragglers {
-    /// Ready once a follower is one that wants this index next, whether or not it still answers.
+    /// Completes once `next_index` is below the cutoff, whether or not the follower still responds.
+    /// Never completes for `None`.
     pub(crate) async fn include(&self, wants: Option<u64>) {
         let Some(next) = wants else { return std::future::pending().await };
-        // The sender is here: it cannot be gone.
+        // `self` keeps the sender alive.
         let _ = self.0.subscribe().wait_for(|before| next < *before).await;
     }
 
@@ -42,7 +45,7 @@ impl Stragglers {
     }
 }
 
-/// What has to be archived before it goes.
+/// Holds back purges until the entries are archived.
 pub(super) struct Reserve {
     pub(super) store: SegmentStore,
     pub(super) board: ArchiveBoard,
@@ -50,21 +53,21 @@ pub(super) struct Reserve {
 }
 
 impl Reserve {
-    /// Up to which index the log may be cut, if that is wanted up to `upto`.
+    /// Limits a purge through `upto` to the archived entries, unless the backlog exceeds its limit.
     fn spares(&self, upto: u64) -> Option<u64> {
         let archived = self.board.now().last;
         if archived >= Some(upto) {
             return Some(upto);
         }
         if self.store.bytes_after(archived) > self.bytes_max {
-            tracing::warn!("the archive is too far behind: the log goes on without it");
+            tracing::warn!("archive backlog exceeds its limit; purging unarchived entries");
             return Some(upto);
         }
         archived
     }
 }
 
-/// Begins to archive the log, if that is wanted.
+/// Spawns the archiver, if an archive is configured.
 pub(super) fn archive(
     options: &GroupOptions,
     (raft, store): (&Raft, &Store),
@@ -93,7 +96,7 @@ pub(super) fn archive(
     Some((reserve, board))
 }
 
-/// Cuts the log of one group.
+/// The compaction task of one group.
 pub(super) struct Compactor {
     pub(super) raft: Raft,
     pub(super) reserve: Option<Reserve>,
@@ -101,7 +104,7 @@ pub(super) struct Compactor {
 }
 
 impl Compactor {
-    /// Goes on until the state machine is gone.
+    /// Runs until the state machine is dropped.
     pub(super) async fn run(self, mut due: mpsc::Receiver<Due>) {
         let (mut wanted, mut asked) = (None, None);
         let mut archived = self.reserve.as_ref().map(|reserve| reserve.board.watch());
@@ -147,7 +150,8 @@ impl Compactor {
         }
     }
 
-    /// Sees to it that what was to be cut off is.
+    /// If the previously requested purge is still pending, aborts replication to the followers that
+    /// block it.
     async fn leave_behind(&self, asked: Option<u64>) {
         let is_cut = |metrics: &Metrics| {
             metrics.state != ServerState::Leader
@@ -156,10 +160,10 @@ impl Compactor {
         let Some(upto) = asked.filter(|_| !is_cut(&self.raft.metrics().borrow_watched())) else {
             return;
         };
-        tracing::warn!("a follower is too slow for the log: it gets a snapshot");
+        tracing::warn!(purge_index = upto, "a slow follower blocks log purging; it will receive a snapshot");
         self.stragglers.are_before(upto + 1);
-        // Whether that helps shows the next time.
-        let _ = self.raft.wait(Some(CUT)).metrics(is_cut, "the log is cut").await;
+        // After a timeout, the next purge tries again.
+        let _ = self.raft.wait(Some(CUT)).metrics(is_cut, "the log is purged").await;
         self.stragglers.are_before(0);
     }
 }

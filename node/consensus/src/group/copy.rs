@@ -1,4 +1,4 @@
-//! Snapshots for others than the members of the group: backups, and copies for replicas of another kind.
+//! Exports snapshots to non-members: backups, and full resyncs of Redis replicas.
 
 use std::io;
 
@@ -9,41 +9,41 @@ use super::{GroupError, GroupHandle, stopped};
 use crate::image::{Image, ImageStore, ImageWriter};
 use crate::types::{LogId, SnapshotMeta};
 
-/// A copy of the state on its way to the disk, beside the group's own snapshots.
+/// Writes a temporary snapshot file, separate from the group's own snapshots.
 pub struct CopyWriter {
     writer: ImageWriter,
     copies: Snapshots,
 }
 
 impl CopyWriter {
-    /// Appends a piece, which is taken out of `piece`. Waits if the disk is behind.
+    /// Drains `chunk` into the file. Waits while the disk is lagging.
     ///
     /// # Errors
-    /// What the disk said.
+    /// Returns the I/O error if a write fails.
     pub async fn write(&mut self, piece: &mut Vec<u8>) -> io::Result<()> {
         self.writer.write(piece, false).await
     }
 
-    /// The whole copy. Its room is free again once nobody reads it any more.
+    /// Completes the file and unlinks it. Its space is freed when the last handle is dropped.
     ///
     /// # Errors
-    /// What the disk said.
+    /// Returns the I/O error if the file cannot be completed or unlinked.
     pub async fn finish(self) -> io::Result<SnapshotFile> {
         let image = self.writer.finish().await;
         self.copies.prune(0)?;
         match image? {
             Image::File(file) => Ok(file),
-            Image::Bytes(_) => unreachable!("a shard's images are files"),
+            Image::Bytes(_) => unreachable!("a shard's snapshots are files"),
         }
     }
 }
 
 impl GroupHandle {
-    /// Begins to write a copy of a shard's state that is no snapshot of the group's. One is written at a
-    /// time.
+    /// Starts a temporary snapshot file for a shard. Only one may be written at a time.
     ///
     /// # Errors
-    /// What the disk said.
+    /// Returns the I/O error if the export directory cannot be cleared or the file cannot be
+    /// created.
     pub async fn begin_copy(&self) -> io::Result<CopyWriter> {
         let place = self.0.copies.clone().expect("a shard's log has a directory");
         let group = self.0.group.0.clone();
@@ -59,8 +59,8 @@ impl GroupHandle {
         Ok(CopyWriter { writer, copies })
     }
 
-    /// The newest snapshot of a shard, if there is one. It stays readable when a newer one has taken
-    /// its place.
+    /// Returns the shard's newest snapshot, if any. It stays readable after a newer one replaces
+    /// it.
     ///
     /// # Errors
     /// [`GroupError::Stopped`].
@@ -72,10 +72,11 @@ impl GroupHandle {
         }))
     }
 
-    /// Up to `len` bytes of a snapshot from `offset` on, read beside the node thread; none at its end.
+    /// Reads up to `len` bytes of a snapshot at `offset`, off the node thread. Empty at the end of
+    /// the file.
     ///
     /// # Errors
-    /// What the disk said.
+    /// Returns the I/O error if the read fails.
     pub async fn read_snapshot(
         &self,
         snapshot: SnapshotFile,

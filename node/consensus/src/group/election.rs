@@ -1,4 +1,4 @@
-//! When this node may campaign.
+//! The election quarantine after a restart; see [`crate::election_gate`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,10 +10,9 @@ use crate::log::Ballot;
 use crate::quarantine::Quarantine;
 use crate::types::{Raft, RaftId, Vote};
 
-/// Whether a node that finds `vote` on its disk may have promised somebody
-/// else its loyalty. A node without a vote has never acknowledged anybody; a
-/// node that is the only voter has nobody to promise anything to, unless its
-/// last vote was for another, who may have left the voters but lead still.
+/// Whether a node with this stored `vote` may have granted a lease to another node. A node without
+/// a vote has never acknowledged a leader. A sole voter has no other leader, unless its last vote
+/// was for another node, which may have been removed from the voters and still be leading.
 pub(super) fn may_have_promised(
     me: RaftId,
     vote: Option<&Vote>,
@@ -39,10 +38,7 @@ pub(super) async fn shorten_promise(
     timeout: Duration,
     mut standing: watch::Receiver<Standing>,
 ) {
-    tracing::info!(
-        ?promised,
-        "the election timeout was shortened: earlier leases are still honoured"
-    );
+    tracing::info!(?promised, "the election timeout was shortened: earlier leases are still honored");
     let stopped = standing.wait_for(|now| now.role == Role::Stopped);
     if tokio::time::timeout(promised, stopped).await.is_err() {
         // A failure stops the group, which reports it.

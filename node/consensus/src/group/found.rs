@@ -1,5 +1,5 @@
-//! A group that does not begin with nothing: its first entry, which says who the members are, is
-//! replaced by a snapshot of a state that came from elsewhere.
+//! Bootstraps a group from imported state. A snapshot at index 0 takes the place of the initial
+//! membership entry.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,17 +13,18 @@ use crate::codec;
 use crate::types::{LogId, Membership, StoredMembership};
 
 impl GroupOptions {
-    /// Whether the disk holds anything of the group that the options are of.
+    /// Whether the disk holds a watermark, log or snapshot of this group. Always true for a group
+    /// in the metadata store.
     ///
     /// # Errors
-    /// The operating system's.
+    /// Returns the I/O error if the directories cannot be read.
     pub fn has_past(&self, disk: &dyn Disk) -> io::Result<bool> {
         let LogKind::Segments { log_dir, snapshot_dir, .. } = &self.log else { return Ok(true) };
         if disk.exists(&self.watermark_path())? {
             return Ok(true);
         }
         for dir in [log_dir, snapshot_dir] {
-            // What a crash left half written is not the past yet.
+            // Incomplete files left by a crash do not count.
             let is_whole = |name: &String| {
                 let extension = Path::new(name).extension();
                 !extension.is_some_and(|it| it == "tmp" || it == "partial")
@@ -35,16 +36,16 @@ impl GroupOptions {
         Ok(false)
     }
 
-    /// Begins the snapshot that a group of this node alone starts from, if it has no past.
+    /// Starts the initial snapshot of a new group in which this node is the sole voter.
     ///
     /// # Errors
-    /// The operating system's.
+    /// Returns the I/O error if the file cannot be created.
     ///
     /// # Panics
-    /// If the log of the group is none of segments.
+    /// Panics unless the log is of kind [`LogKind::Segments`].
     pub fn begin_state(&self, disk: &Arc<dyn Disk>) -> io::Result<SnapshotWriter> {
         let LogKind::Segments { snapshot_dir, .. } = &self.log else {
-            panic!("only a shard starts from a state");
+            panic!("only a shard can be bootstrapped from a snapshot");
         };
         let first = LogId::new_term_index(0, 0);
         let voters = BTreeSet::from([self.raft_id]);

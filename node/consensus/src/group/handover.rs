@@ -1,16 +1,16 @@
-//! Giving leadership away without a failed write.
+//! Leadership transfer without failed writes.
 //!
 //! ```text
-//!   the heir catches up          clients are served as ever
-//!   new writes wait              what is under way is committed and applied
-//!   the lease is given up        followers are told to elect the heir at once
-//!   the heir leads               whoever waited is sent to it
+//!   1. the target catches up     clients are served normally
+//!   2. new writes are held       in-flight writes are committed and applied
+//!   3. the lease is revoked      followers elect the target immediately
+//!   4. the target leads          waiting clients are redirected to it
 //! ```
 //!
-//! Openraft knows the third line only. From then on the leader takes nothing any more, in this term
-//! for good, and an entry that comes too late is turned away. So everything is done before that can
-//! be: what remains is a vote, and the first entry of the new leader. If the heir cannot be had by
-//! then, nothing has happened, and the writes go on here.
+//! openraft implements only step 3. From then on the leader rejects all proposals for the rest of
+//! the term. As much as possible is therefore done beforehand, which leaves only the election and
+//! the new leader's first entry. If the target is not ready in time, the transfer is canceled
+//! without effect and writes resume on this node.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,38 +23,36 @@ use tokio::time::{Instant, sleep};
 use super::{GroupError, GroupHandle, stopped};
 use crate::types::RaftId;
 
-/// How long an heir may take to catch up, in election timeouts. Nobody waits for that.
+/// Time for the target to catch up, in election timeouts. Clients are not blocked meanwhile.
 const CATCH_UP: u32 = 12;
 
-/// How long writes may be held back for those under way. An election would take as long.
+/// Time for which new writes are held while in-flight writes drain, in election timeouts.
 const HOLD: u32 = 1;
 
-/// How long the heir may take to be elected.
+/// Time for the target to be elected, in election timeouts.
 const ELECTION: u32 = 5;
 
-/// Bytes of the log that an heir may lack when writes begin to wait for it.
+/// Maximum replication lag of the target at which writes start being held.
 const LAG_BYTES_MAX: u64 = 1 << 20;
 
-/// How often somebody looks.
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Terms are stored plus one, so that zero can mean "none".
 const NONE: u64 = 0;
 
-/// Says whether nothing is under way that its clients wait for.
+/// Returns true if no client is waiting for an in-flight write.
 type IsIdle = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// How far this node is with giving leadership away.
+/// State of an outgoing leadership transfer.
 #[derive(Default)]
 pub(super) struct Handover {
-    /// Somebody is at it.
     is_under_way: AtomicBool,
-    /// The term in which no new writes are taken.
+    /// The term in which new writes are held, plus one.
     held_term: AtomicU64,
     is_idle: OnceLock<IsIdle>,
 }
 
-/// Lets the writes go on when it is dropped, unless it is too late for that.
+/// Guard that resumes writes when dropped, unless the transfer has become irrevocable.
 struct Attempt<'a> {
     handover: &'a Handover,
     is_final: bool,
@@ -86,26 +84,27 @@ impl Drop for Attempt<'_> {
 }
 
 impl GroupHandle {
-    /// Whether this node leads and is about to give that up: what is proposed now may come too late.
-    /// It is over with the term, or if nothing comes of it.
+    /// Whether this leader is transferring leadership, so that new writes must be held. Ends with
+    /// the term, or when the transfer is canceled.
     #[inline]
     pub fn is_handing_over(&self) -> bool {
         self.0.handover.holds(self.0.lease.led_term())
     }
 
-    /// Before this node gives leadership away, it waits until `is_idle` says that nothing is under way
-    /// that clients wait for. To be told once.
+    /// Sets the check that a transfer waits for: `is_idle` returns true if no client is waiting for
+    /// an in-flight write. May be called only once.
     pub fn hand_over_when(&self, is_idle: impl Fn() -> bool + Send + Sync + 'static) {
         let told = self.0.handover.is_idle.set(Box::new(is_idle));
-        assert!(told.is_ok(), "it is told once");
+        assert!(told.is_ok(), "the idle check is set only once");
     }
 
-    /// Hands leadership to `to` and returns when somebody else leads. Clients' writes have to be held
-    /// back while [`GroupHandle::is_handing_over`].
+    /// Transfers leadership to `to` and returns once another node is the leader. The caller must
+    /// hold client writes while [`GroupHandle::is_transferring_leadership`] is true.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`]; [`GroupError::Refused`] if `to` is no other voter or does not keep
-    /// up, in which case this node goes on leading, or if nobody has taken over in time.
+    /// [`GroupError::NotLeader`] if this node is not the leader. [`GroupError::Refused`] if `to` is
+    /// not another voter or is lagging, in which case this node remains the leader, or if no new
+    /// leader is elected in time.
     pub async fn transfer_leader(&self, to: RaftId) -> Result<(), GroupError> {
         let mut standing = self.watch();
         let before = standing.borrow_and_update().clone();
@@ -116,17 +115,17 @@ impl GroupHandle {
             return refuse(format!("{to:016x} is not another voter"));
         }
         let Some(mut attempt) = self.0.handover.begin() else {
-            return refuse("leadership is being handed over already".to_owned());
+            return refuse("a leadership transfer is already in progress".to_owned());
         };
         let timeout = self.0.timing.election_max;
-        let problem = || format!("{to:016x} does not keep up");
+        let problem = || format!("{to:016x} is lagging or unreachable");
         self.within(timeout * CATCH_UP, term, || self.can_take_over(to), problem).await?;
         self.0.handover.held_term.store(term + 1, Ordering::Relaxed);
         let is_ready = || self.0.handover.is_idle() && self.has_all(to);
-        let problem = || "the writes under way take too long".to_owned();
+        let problem = || "timed out waiting for in-flight writes".to_owned();
         self.within(timeout * HOLD, term, is_ready, problem).await?;
         attempt.is_final = true;
-        // Before the followers are told that they may forget it.
+        // The lease must end before the followers are released from their promises.
         self.0.lease.revoke();
         self.0.beats.hush();
         self.0.scope.run(self.0.raft.trigger().transfer_leader(to)).await.map_err(stopped)?;
@@ -135,12 +134,13 @@ impl GroupHandle {
         });
         match tokio::time::timeout(timeout * ELECTION, taken_over).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(GroupError::Stopped("while handing over".to_owned())),
-            Err(_) => refuse("nobody took over in time".to_owned()),
+            Ok(Err(_)) => Err(GroupError::Stopped("during a leadership transfer".to_owned())),
+            Err(_) => refuse("no new leader was elected in time".to_owned()),
         }
     }
 
-    /// Hands leadership to whoever of those that `may_lead` can have it soonest, if this node leads.
+    /// If this node is the leader, transfers leadership to the most up-to-date voter for which
+    /// `may_lead` is true.
     ///
     /// # Errors
     /// As [`GroupHandle::transfer_leader`].
@@ -151,19 +151,19 @@ impl GroupHandle {
             voters.into_iter().filter(|node| *node != self.0.me && may_lead(*node))
         };
         if heirs().next().is_none() {
-            return refuse("there is nobody to take over".to_owned());
+            return refuse("no other voter is eligible for leadership".to_owned());
         }
         let patience = self.0.timing.election_max * CATCH_UP;
         let is_one_ready = || heirs().any(|node| self.can_take_over(node));
-        let problem = || "nobody else keeps up".to_owned();
+        let problem = || "all eligible voters are lagging or unreachable".to_owned();
         self.within(patience, term, is_one_ready, problem).await?;
         let ready = heirs().filter(|node| self.can_take_over(*node));
         let heir = ready.max_by_key(|node| self.held_by(*node));
-        let heir = heir.or_else(|| heirs().next()).expect("there was one a moment ago");
+        let heir = heir.or_else(|| heirs().next()).expect("a candidate was found above");
         self.transfer_leader(heir).await
     }
 
-    /// Waits until something is true while this node leads.
+    /// Polls until `condition` holds. Fails after `limit`, or if this node stops leading `term`.
     async fn within(
         &self,
         patience: Duration,
@@ -184,7 +184,7 @@ impl GroupHandle {
         Ok(())
     }
 
-    /// Whether `node` answers, and has so much of the log that the rest is a moment's work.
+    /// Whether `node` acknowledges heartbeats and lags by at most [`LAG_BYTES_MAX`].
     fn can_take_over(&self, node: RaftId) -> bool {
         let answered_at = {
             let metrics = self.0.raft.metrics();
@@ -196,7 +196,6 @@ impl GroupHandle {
         answers && held.is_some() && self.0.store.bytes_after(held) <= LAG_BYTES_MAX
     }
 
-    /// The last index of this node's log that `node` is known to have.
     fn held_by(&self, node: RaftId) -> Option<u64> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -204,7 +203,7 @@ impl GroupHandle {
         held.map(|held| held.index)
     }
 
-    /// Whether `node` has this node's whole log.
+    /// Whether `node` has replicated the whole log.
     fn has_all(&self, node: RaftId) -> bool {
         let last = self.0.raft.metrics().borrow_watched().last_log_index;
         self.held_by(node) >= last

@@ -1,32 +1,30 @@
-//! Bringing the members of a group in line with a record of who is meant to be in it.
+//! Reconciles a group's membership with a desired membership.
 //!
-//! The record lies elsewhere and changes at a stroke; the group follows in steps,
-//! each an entry or two of its own log, and each chosen anew by whoever leads at
-//! that moment. So a leader that dies between two steps leaves nothing behind but
-//! a group with other members, from which the next one goes on.
+//! The desired membership is stored elsewhere and changes atomically. The group converges to it in
+//! steps of one or two log entries, and the current leader computes each step from scratch. If a
+//! leader fails between two steps, its successor continues from the current membership.
 //!
 //! ```text
-//!   add a learner ──▶ it catches up ──▶ it votes ──▶ (not wanted:) it learns ──▶ it is out
-//!                                                      the leader hands over first
+//!   add as learner ──▶ catch up ──▶ promote ──▶ (if unwanted) demote ──▶ remove
+//!                                               a leader transfers leadership first
 //! ```
 //!
-//! # What may go wrong, and does not
+//! # Availability
 //!
-//! A change of voters needs a majority of the old ones *and* of the new ones. Who
-//! makes somebody a voter that does not answer, or is far behind, risks a group
-//! that cannot go on. So only members count that have answered within the last
-//! moments and hold nearly all of the log ([`Picture::ready`]), and the others
-//! wait as learners.
+//! A change of voters (joint consensus) needs a quorum of the old voters *and* of the new ones.
+//! Promoting a node that is unreachable or lagging could stall the group. Only members that have
+//! responded recently and have nearly the whole log are therefore promoted
+//! ([`MembershipView::ready`]); the others remain learners.
 //!
-//! Nor is it worth making somebody a voter as soon as he can be. A group of two
-//! stops when either fails, and a group of four survives no more losses than one
-//! of three. While some of those who are meant to vote are missing, only so many
-//! are let in as make the group survive more ([`spare`]). In particular a dead
-//! voter that is no longer wanted and his replacement change places in one step.
+//! Promoting a node as early as possible does not always help: a group of two stops when either
+//! fails, and a group of four tolerates no more failures than a group of three. While some desired
+//! voters are unavailable, only as many are promoted as increase the [`fault_tolerance`]. In
+//! particular, a failed voter that is no longer desired is swapped with its replacement in one
+//! step.
 //!
-//! For the same reason, voters who have been silent for long are made listeners if
-//! the group survives more without counting them: of five nodes that have lost two,
-//! the other three can then lose one more. They vote again when they are back.
+//! For the same reason, voters that have been unreachable for a long time are demoted if that
+//! increases the fault tolerance: when two of five nodes have failed, the remaining three can then
+//! tolerate one more failure. Demoted nodes are promoted again when they return.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -38,28 +36,27 @@ use tokio::time::Instant;
 use super::{GroupError, GroupHandle, Standing};
 use crate::types::RaftId;
 
-/// A member that is this far behind has caught up: it is a moment's work.
+/// A member with at most this replication lag counts as caught up.
 const LAG_BYTES_MAX: u64 = 8 << 20;
 
-/// A member that has not answered for so many election timeouts does not answer …
+/// A member that has not responded for this many election timeouts is not ready.
 const SILENCE_MAX: u32 = 3;
 
-/// … and after so many it will not soon.
+/// A member that has not responded for this many election timeouts is considered lost.
 const ABSENCE_MIN: u32 = 30;
 
-/// Who is meant to be in a group.
+/// The membership that a group should converge to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// Those who are to count for majorities.
     pub voters: BTreeSet<RaftId>,
-    /// Those who are only to listen.
     pub learners: BTreeSet<RaftId>,
-    /// Those among them that nobody has heard of yet: they are let in when they come.
+    /// Voters and learners that have not been seen yet. They are not added until they appear.
     pub absent: BTreeSet<RaftId>,
 }
 
 impl Wanted {
-    /// The group as it is, but for those that are to leave. If nobody else votes, those who listen are to.
+    /// Returns the current membership without the nodes for which `leaves` is true. If no voter
+    /// remains, the learners become the voters.
     pub fn without(standing: &Standing, leaves: impl Fn(RaftId) -> bool) -> Wanted {
         let rest = |of: &BTreeSet<RaftId>| -> BTreeSet<RaftId> {
             of.iter().copied().filter(|node| !leaves(*node)).collect()
@@ -71,40 +68,39 @@ impl Wanted {
         Wanted { voters, learners, ..Wanted::default() }
     }
 
-    /// Whether the group is as it is meant to be.
+    /// Whether the group has this membership and no change is in progress.
     pub fn is_met(&self, standing: &Standing) -> bool {
         let is_equal = self.voters == standing.voters && self.learners == standing.learners;
         is_equal && !standing.is_changing
     }
 }
 
-/// What the leader of a group sees of it.
+/// The leader's view of the members and their health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Picture {
     /// The leader.
     me: RaftId,
     voters: BTreeSet<RaftId>,
     learners: BTreeSet<RaftId>,
-    /// A change of voters is half done: majorities of both sets are needed.
+    /// The group is in joint consensus and needs quorums of both voter sets.
     is_joint: bool,
-    /// Who answers and has nearly all of the log; the leader always.
+    /// Members that respond and are caught up. Always includes the leader.
     ready: BTreeSet<RaftId>,
-    /// Who has not answered for long.
+    /// Members that have been unreachable for a long time.
     lost: BTreeSet<RaftId>,
 }
 
-/// The next thing to do.
+/// One step of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Finish the change of voters that somebody has begun.
+    /// Completes a joint consensus that is in progress.
     Finish,
-    /// Let somebody listen.
     AddLearner(RaftId),
-    /// Let these vote, and the others listen.
+    /// Makes these nodes the voters and all other members learners.
     SetVoters(BTreeSet<RaftId>),
-    /// Let somebody else lead, as this node is to leave.
+    /// Transfers leadership, because this node is no longer a desired voter.
     HandOver(RaftId),
-    /// Send these listeners away.
+    /// Removes these learners.
     Remove(BTreeSet<RaftId>),
 }
 
@@ -115,23 +111,22 @@ impl fmt::Display for Step {
             names.join(", ")
         };
         match self {
-            Self::Finish => f.write_str("the last change of voters is finished"),
-            Self::AddLearner(node) => write!(f, "{node:016x} listens"),
-            Self::SetVoters(voters) => write!(f, "{} vote", names(voters)),
-            Self::HandOver(heir) => write!(f, "{heir:016x} leads, as this node is to leave"),
-            Self::Remove(nodes) => write!(f, "{} have left", names(nodes)),
+            Self::Finish => f.write_str("completed the pending change of voters"),
+            Self::AddLearner(node) => write!(f, "added learner {node:016x}"),
+            Self::SetVoters(voters) => write!(f, "set the voters to {}", names(voters)),
+            Self::HandOver(heir) => write!(f, "transferred leadership to {heir:016x} because this node is leaving"),
+            Self::Remove(nodes) => write!(f, "removed {}", names(nodes)),
         }
     }
 }
 
 impl GroupHandle {
-    /// Takes one step towards the members that are wanted, if this node leads and one can be taken,
-    /// and returns when the group has agreed to it. `None` if there is nothing to do for now: to
-    /// be asked again later, as members catch up, fail and return without anybody saying so. `since`:
-    /// when this node began to lead.
+    /// Takes one step towards `desired` and returns it once it is committed. Returns `None` if no
+    /// step is possible now. The caller must poll, because members catch up, fail and return
+    /// without notification. `since` is the time at which this node became the leader.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`], or [`GroupError::Refused`] with the group's reason.
+    /// [`GroupError::NotLeader`], or [`GroupError::Refused`] if the group rejects the change.
     pub async fn approach(
         &self,
         wanted: &Wanted,
@@ -210,7 +205,7 @@ fn next_step(now: &Picture, wanted: &Wanted) -> Option<Step> {
     (!gone.is_empty()).then_some(Step::Remove(gone))
 }
 
-/// Who is to vote next. The leader stays until somebody has taken over.
+/// Computes the next set of voters. The leader stays a voter until it has transferred leadership.
 fn next_voters(now: &Picture, wanted: &Wanted) -> BTreeSet<RaftId> {
     let stays = |node: &&RaftId| wanted.voters.contains(node) || **node == now.me;
     let staying: BTreeSet<RaftId> = now.voters.iter().filter(stays).copied().collect();
@@ -223,14 +218,15 @@ fn next_voters(now: &Picture, wanted: &Wanted) -> BTreeSet<RaftId> {
     let with = |voters: &BTreeSet<RaftId>, count: usize| -> BTreeSet<RaftId> {
         voters.iter().chain(&fresh[..count]).copied().collect()
     };
-    // The last of those that are equally good: nobody is let in or left out without use.
+    // `max_by_key` picks the last of equal choices, so no node is promoted or demoted without
+    // benefit.
     let counts = || (0..=fresh.len()).rev();
     let without_lost = counts().map(|count| with(&present, count));
     let choices = without_lost.chain(counts().map(|count| with(&staying, count)));
     choices.max_by_key(|voters| spare(voters, &now.ready)).unwrap_or_default()
 }
 
-/// How many more of the voters may fail; `None` if there is no majority already.
+/// Returns how many more voters may fail, or `None` if the ready voters are not a quorum.
 fn spare(voters: &BTreeSet<RaftId>, ready: &BTreeSet<RaftId>) -> Option<usize> {
     let majority = voters.len() / 2 + 1;
     voters.intersection(ready).count().checked_sub(majority)
@@ -246,7 +242,7 @@ mod tests {
         nodes.iter().copied().collect()
     }
 
-    /// Led by the first voter.
+    /// The first voter is the leader.
     fn picture(voters: &[RaftId], learners: &[RaftId], ready: &[RaftId]) -> Picture {
         Picture {
             me: voters[0],
@@ -266,12 +262,12 @@ mod tests {
     fn each_situation_has_its_next_step() {
         let to = |nodes: &[RaftId]| Some(Step::SetVoters(set(nodes)));
         let table: [(&str, Picture, &[RaftId], Option<Step>); 19] = [
-            ("at rest", picture(&[1, 2, 3], &[], &[1, 2, 3]), &[1, 2, 3], None),
-            ("a newcomer", picture(&[1], &[], &[1]), &[1, 2], Some(Step::AddLearner(2))),
-            ("he is behind", picture(&[1], &[2], &[1]), &[1, 2], None),
-            ("he has caught up", picture(&[1], &[2], &[1, 2]), &[1, 2], to(&[1, 2])),
+            ("converged", picture(&[1, 2, 3], &[], &[1, 2, 3]), &[1, 2, 3], None),
+            ("new member", picture(&[1], &[], &[1]), &[1, 2], Some(Step::AddLearner(2))),
+            ("learner is lagging", picture(&[1], &[2], &[1]), &[1, 2], None),
+            ("learner has caught up", picture(&[1], &[2], &[1, 2]), &[1, 2], to(&[1, 2])),
             ("two would be worse than one", picture(&[1], &[2, 3], &[1, 2]), &[1, 2, 3], None),
-            ("both are there", picture(&[1], &[2, 3], &[1, 2, 3]), &[1, 2, 3], to(&[1, 2, 3])),
+            ("both learners are ready", picture(&[1], &[2, 3], &[1, 2, 3]), &[1, 2, 3], to(&[1, 2, 3])),
             (
                 "three of five",
                 picture(&[1], &[2, 3, 4, 5], &[1, 2, 3, 4]),
@@ -282,7 +278,7 @@ mod tests {
             ("or replaced", picture(&[1, 2, 3], &[4], &[1, 2, 4]), &[1, 2, 4], to(&[1, 2, 4])),
             ("or removed", picture(&[1, 2, 3], &[], &[1, 2]), &[1, 2], to(&[1, 2])),
             (
-                "one that has left listens first",
+                "a demoted voter is removed",
                 picture(&[1, 2], &[3], &[1, 2, 3]),
                 &[1, 2],
                 Some(Step::Remove(set(&[3]))),
@@ -293,17 +289,17 @@ mod tests {
                 &[2, 3],
                 Some(Step::HandOver(3)),
             ),
-            ("nobody can take over", picture(&[1], &[2], &[1]), &[2], None),
-            ("now he can", picture(&[1], &[2], &[1, 2]), &[2], to(&[1, 2])),
-            ("nobody would be left", picture(&[1, 2, 3], &[], &[1, 2]), &[1, 3], None),
+            ("no transfer target", picture(&[1], &[2], &[1]), &[2], None),
+            ("target is promoted first", picture(&[1], &[2], &[1, 2]), &[2], to(&[1, 2])),
+            ("quorum would be lost", picture(&[1, 2, 3], &[], &[1, 2]), &[1, 3], None),
             (
-                "the dead one is not coming back soon",
+                "a lost voter is replaced",
                 Picture { lost: set(&[3]), ..picture(&[1, 2, 3], &[4], &[1, 2, 4]) },
                 &[1, 2, 3, 4],
                 to(&[1, 2, 4]),
             ),
             (
-                "there is nobody to replace him",
+                "a lost voter has no replacement",
                 Picture { lost: set(&[3]), ..picture(&[1, 2, 3], &[], &[1, 2]) },
                 &[1, 2, 3],
                 None,
@@ -315,7 +311,7 @@ mod tests {
                 to(&[1, 2, 3]),
             ),
             (
-                "half done",
+                "joint consensus",
                 Picture { is_joint: true, ..picture(&[1, 2, 3], &[], &[1]) },
                 &[1],
                 Some(Step::Finish),
@@ -326,13 +322,13 @@ mod tests {
         }
         let listeners = Wanted { voters: set(&[1]), learners: set(&[2, 3]), ..Wanted::default() };
         let now = picture(&[1], &[2, 3], &[1, 2, 3]);
-        assert_eq!(next_step(&now, &listeners), None, "who is only to listen does not vote");
+        assert_eq!(next_step(&now, &listeners), None, "desired learners are not promoted");
         let now = picture(&[1, 2], &[3], &[1, 2, 3]);
         let leaving = Wanted { learners: set(&[3]), ..voters(&[2]) };
         assert_eq!(next_step(&now, &leaving), Some(Step::HandOver(2)));
         let invited = Wanted { absent: set(&[2]), ..voters(&[1, 2, 3]) };
         let now = picture(&[1], &[], &[1]);
-        assert_eq!(next_step(&now, &invited), Some(Step::AddLearner(3)), "2 has yet to come");
+        assert_eq!(next_step(&now, &invited), Some(Step::AddLearner(3)), "node 2 is absent");
     }
 
     /// A group whose nodes fail and return between the steps.
@@ -340,7 +336,7 @@ mod tests {
     struct Group {
         now: Picture,
         alive: BTreeSet<RaftId>,
-        /// Nobody has been dead for long.
+        /// No failed node counts as lost yet.
         is_patient: bool,
     }
 
@@ -349,7 +345,8 @@ mod tests {
             spare(&self.now.voters, &self.alive).is_some()
         }
 
-        /// What the leader does, or whoever is elected if he is dead or deposed.
+        /// Takes one step, after electing a new leader if the current one has failed or is no
+        /// longer a voter.
         fn step(&mut self, wanted: &Wanted) -> Option<Step> {
             let mut electable = self.now.voters.intersection(&self.alive);
             if !self.alive.contains(&self.now.me) || !self.now.voters.contains(&self.now.me) {
@@ -379,10 +376,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever fails between the steps: a step is only ever taken to voters of whom a
-        /// majority lives, and it never leaves the group able to bear fewer losses than it
-        /// could, unless it is told to become smaller. When all who are wanted live, the
-        /// group ends up as wanted.
+        /// For any failures between steps, a step keeps a live quorum and does not reduce fault
+        /// tolerance, unless voters are being removed. Once all nodes are alive, the group
+        /// converges to the desired membership.
         #[test]
         fn no_step_costs_a_majority(
             first in prop::collection::btree_set(1_u64..8, 1..6),
@@ -417,7 +413,7 @@ mod tests {
                 }
                 group.alive = (1..8).collect();
                 let steps = (0..40).take_while(|_| group.step(&wanted).is_some()).count();
-                prop_assert!(steps < 40, "it goes on and on: {group:?}");
+                prop_assert!(steps < 40, "the membership does not converge: {group:?}");
                 prop_assert_eq!(&group.now.voters, &wanted.voters);
                 prop_assert!(group.now.learners.is_empty());
             }

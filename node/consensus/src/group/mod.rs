@@ -1,4 +1,4 @@
-//! One Raft group of a node, as the server uses it.
+//! [`GroupHandle`], the server's interface to one Raft group.
 
 mod beats;
 pub(crate) mod compact;
@@ -51,28 +51,27 @@ use crate::world::{Offload, Syncers};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("not the leader")]
 pub struct NotLeader {
-    /// Who does, as far as this node knows; never this node itself.
+    /// The leader known to this node, if any. Never this node itself.
     pub leader: Option<RaftId>,
 }
 
 /// Why a group could not be started or changed.
 #[derive(Debug, Error)]
 pub enum GroupError {
-    /// Only the leader can do that.
+    /// The operation requires leadership.
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
-    /// The group does not allow it now, and says why.
+    /// The group rejected the operation for the given reason.
     #[error("{0}")]
     Refused(String),
     /// The group's storage failed.
     #[error("{doing}: {source}")]
     Storage {
-        /// What was attempted, as a verb phrase.
+        /// The failed operation, as a verb phrase.
         doing: &'static str,
-        /// What went wrong.
         source: io::Error,
     },
-    /// Entries are missing between the newest snapshot that is whole and the log.
+    /// Entries are missing between the newest intact snapshot and the log.
     #[error("{0}")]
     Gap(String),
     /// A part of the data directory is missing or outdated, and there is no replica to catch up from.
@@ -86,7 +85,7 @@ pub enum GroupError {
     Stopped(String),
 }
 
-/// A running group. Cheap to clone; all clones are the same group.
+/// Handle to a running group. Cheap to clone.
 #[derive(Clone)]
 pub struct GroupHandle(Arc<Inner>);
 
@@ -114,41 +113,37 @@ struct Inner {
     archiving: Option<ArchiveBoard>,
     registration: Mutex<Option<Registration>>,
     fetching: rebuild::Fetching,
-    /// Where copies of a shard's state for others are written.
+    /// Disk and directory for snapshots that are exported for a full resync.
     copies: Option<(Arc<dyn Disk>, PathBuf)>,
 }
 
 impl GroupHandle {
-    /// The group's name.
     pub fn group(&self) -> &GroupId {
         &self.0.group
     }
 
-    /// Hands a batch to the log and returns at once. It is appended only if
-    /// this node still leads the term that it leads now, so that what the
-    /// leader decided from its applied state holds if the batch commits. What
-    /// becomes of it shows in [`Machine::apply`](crate::Machine::apply) under
-    /// its tag, or in an [`Outcome`](crate::Outcome).
+    /// Queues a batch for the log and returns immediately. The batch is appended only if this node
+    /// is still the leader of the current term, so decisions based on the leader's applied state
+    /// remain valid if it commits. The result is reported under the proposal's tag, to
+    /// [`StateMachine::apply`](crate::StateMachine::apply) or as an [`Outcome`](crate::Outcome).
     pub fn propose(&self, proposal: Proposal) {
         let (term, at) = (self.0.lease.led_term(), Instant::now());
         let ordered = proposer::Ordered { term, at, proposal };
-        // The task that receives them lives as long as this handle.
+        // The proposer task lives as long as this handle.
         let _ = self.0.proposals.send(ordered);
     }
 
-    /// Whether this node leads. It may not know yet that it has been deposed;
-    /// reads need [`GroupHandle::can_read`].
+    /// Whether this node considers itself the leader. It may already have been deposed, so reads
+    /// must use [`GroupHandle::can_read`].
     pub fn is_leader(&self) -> bool {
         self.0.lease.led_term().is_some()
     }
 
-    /// Whether other nodes have a say in what commits.
     pub fn has_other_voters(&self) -> bool {
         self.0.standing.borrow().voters.iter().any(|voter| *voter != self.0.me)
     }
 
-    /// Whether this node counts for majorities. One that has yet to catch up does not, and one that
-    /// is to leave does no more.
+    /// Whether this node is a voter and is not recovering from lost state.
     pub fn votes(&self) -> bool {
         !self.is_recovering() && self.0.standing.borrow().voters.contains(&self.0.me)
     }
@@ -170,27 +165,28 @@ impl GroupHandle {
         standing.voters.contains(&node) || standing.learners.contains(&node)
     }
 
-    /// Whether this node knows of any member.
+    /// Whether this node knows a membership of the group.
     pub fn has_members(&self) -> bool {
         !self.0.standing.borrow().voters.is_empty()
     }
 
-    /// Stands for no election, or does again. The node still votes, and leads until somebody has taken
-    /// over.
+    /// Disables or re-enables campaigning. The node still votes, and a leader stays leader until it
+    /// is replaced.
     pub fn stand_back(&self, does: bool) {
         self.0.quarantine.stand_back(does);
         self.0.raft.runtime_config().elect(self.0.quarantine.may_campaign());
     }
 
-    /// Stands for election at once, if this node may. Nobody votes for it while the leader's lease runs.
+    /// Starts an election now, if this node may campaign. Voters reject it while the leader's lease
+    /// is valid.
     pub async fn campaign(&self) {
         if self.0.quarantine.may_campaign() {
-            // A group that has stopped says so in its standing.
+            // A stopped group reports the error in its `RaftState`.
             let _ = self.0.scope.run(self.0.raft.trigger().elect(true)).await;
         }
     }
 
-    /// Who leads, as far as this node knows.
+    /// The leader known to this node, if any.
     pub fn leader(&self) -> Option<RaftId> {
         self.0.standing.borrow().leader
     }
@@ -231,11 +227,11 @@ impl GroupHandle {
         }
     }
 
-    /// Asks the group whether this node still leads. After `Ok`, requests that
-    /// had arrived before the call may be answered from the applied state.
+    /// Confirms leadership, with a `ReadIndex` round if the lease has expired. After `Ok`, requests
+    /// that arrived before the call may be answered from the applied state.
     ///
     /// # Errors
-    /// [`NotLeader`] if it does not, or a majority does not say so in time.
+    /// [`NotLeader`] if this node is not the leader or no quorum confirms it in time.
     pub async fn renew_lease(&self) -> Result<(), NotLeader> {
         if self.can_read(Instant::now()) && self.linearize(ReadPolicy::LeaseRead).await.is_ok() {
             return Ok(());
@@ -243,28 +239,25 @@ impl GroupHandle {
         self.linearize(ReadPolicy::ReadIndex).await
     }
 
-    /// A view of the group, assembled for the occasion.
+    /// Returns the current Raft state and log positions.
     pub fn status(&self) -> GroupStatus {
         GroupStatus::of(&self.0.raft, self.0.standing.borrow().clone())
     }
 
-    /// When another node last spoke as the group's leader, if one has since this
-    /// node was started.
+    /// When this node last received a request from a leader, if it has since startup.
     pub fn heard_leader(&self) -> Option<Instant> {
         self.0.heard.last()
     }
 
-    /// Who leads, which term, who the members are, and whether something has
-    /// broken: changes whenever one of them does.
+    /// Subscribes to changes of role, leader, term, membership and fault.
     pub fn watch(&self) -> watch::Receiver<Standing> {
         self.0.standing.clone()
     }
 
-    /// Makes the first membership of a group that has none. To be called on
-    /// one of the members only.
+    /// Bootstraps the group with its initial membership. Must be called on only one member.
     ///
     /// # Errors
-    /// [`GroupError::Refused`] if the group has a past.
+    /// [`GroupError::Refused`] if the group is already initialized.
     pub async fn initialize(&self, voters: BTreeSet<RaftId>) -> Result<(), GroupError> {
         let result = self.0.scope.run(self.0.raft.initialize(voters)).await;
         result.map_err(|error| match error {
@@ -273,19 +266,19 @@ impl GroupHandle {
         })
     }
 
-    /// Adds a member that receives the log but does not count for majorities.
-    /// Returns once the group has decided so, not once it has caught up.
+    /// Adds a learner, which receives the log but does not vote. Returns once the change is
+    /// committed, without waiting for the learner to catch up.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`], or [`GroupError::Refused`] while another
-    /// change is under way.
+    /// [`GroupError::NotLeader`], or [`GroupError::Refused`] while another membership change is in
+    /// progress.
     pub async fn add_learner(&self, node: RaftId) -> Result<(), GroupError> {
         let change = self.0.raft.add_learner(node, EmptyNode::new(), false);
         self.changed(self.0.scope.run(change).await)
     }
 
-    /// Makes `voters`, all of which must be members, the ones that count. With
-    /// `keep_learners` the others stay as learners, otherwise they leave.
+    /// Replaces the set of voters with `voters`, which must all be members. Former voters become
+    /// learners if `keep_learners` is set, and are removed otherwise.
     ///
     /// # Errors
     /// As [`GroupHandle::add_learner`].
@@ -298,8 +291,8 @@ impl GroupHandle {
         self.changed(self.0.scope.run(change).await)
     }
 
-    /// Starts a snapshot, unless one is being written; the log is compacted when it is done. One that
-    /// could not be written is tried again now.
+    /// Starts a snapshot unless one is in progress, after which the log is compacted. A failed
+    /// snapshot is retried immediately.
     ///
     /// # Errors
     /// [`GroupError::Stopped`].
@@ -308,17 +301,16 @@ impl GroupHandle {
         self.0.scope.run(self.0.raft.trigger().snapshot()).await.map_err(stopped)
     }
 
-    /// The snapshot that is being written, and how those before it went.
     pub fn saving(&self) -> Saving {
         self.0.saving.now()
     }
 
-    /// When entries were written, synced and taken over by followers.
+    /// Returns the record of when entries were written, synced and replicated.
     pub fn way(&self) -> Way {
         self.0.store.way()
     }
 
-    /// How far the log is archived; none if it is not.
+    /// Returns `None` if archiving is not configured.
     pub fn archiving(&self) -> Option<Archiving> {
         self.0.archiving.as_ref().map(ArchiveBoard::now)
     }
@@ -329,8 +321,8 @@ impl GroupHandle {
         self.0.sizes.send_replace(sizes);
     }
 
-    /// Archives all applied entries without waiting for a full segment. Returns when that is done or
-    /// has failed; see [`GroupHandle::archiving`].
+    /// Archives all applied entries without waiting for a full segment. Returns when that is done
+    /// or has failed; see [`GroupHandle::archive_status`].
     pub async fn flush_archive(&self) {
         if let Some(board) = &self.0.archiving {
             board.flush(self.status().applied.map(|applied| applied.index)).await;
@@ -346,8 +338,8 @@ impl GroupHandle {
         board.write_watermarks(self.0.offload, self.0.me, watermarks).await
     }
 
-    /// Changes what "written" means, from the next entry on. The topology
-    /// group's entries are always synced.
+    /// Changes the durability level, starting with the next entry. The topology group's entries are
+    /// always synced.
     ///
     /// # Errors
     /// If the operating system cannot start the thread that syncs.
@@ -358,11 +350,11 @@ impl GroupHandle {
         Ok(())
     }
 
-    /// Waits until what this node's log holds by now is synced, whatever the durability. It may
-    /// take as long as the durability lets a sync take: with [`Durability::EverySec`] a second.
+    /// Waits until all entries now in this node's log are synced, regardless of the durability
+    /// level. With [`Durability::EverySec`] this can take a second.
     ///
     /// # Errors
-    /// What the disk said.
+    /// Returns the I/O error if the sync fails.
     pub async fn sync(&self) -> io::Result<()> {
         match &self.0.store {
             Store::Segments(store) => store.sync().await,
@@ -370,8 +362,8 @@ impl GroupHandle {
         }
     }
 
-    /// Bytes of the group's log that are in memory. A shard without followers keeps little of what
-    /// it has applied.
+    /// Bytes of the log that are cached in memory. A shard without followers caches few applied
+    /// entries.
     pub fn log_memory_bytes(&self) -> usize {
         match &self.0.store {
             Store::Segments(store) => store.cached_bytes(),
@@ -385,7 +377,8 @@ impl GroupHandle {
         self.0.store.bytes_after(applied)
     }
 
-    /// Leaves the bus and stops. Proposals that are under way end as unknown.
+    /// Unregisters the group from the cluster bus and stops it. The outcome of pending proposals is
+    /// unknown.
     pub async fn shutdown(&self) {
         self.0.lease.poison();
         self.0.beats.leave();

@@ -1,4 +1,4 @@
-//! Starting a group.
+//! Options of a group, and its startup.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -40,22 +40,19 @@ use crate::types::{GroupId, Raft, RaftId, TypeConfig, supersedes};
 use crate::way::Way;
 use crate::world::World;
 
-/// What a group is and how it behaves.
+/// Configuration of a group on this node.
 #[derive(Clone, Debug)]
 pub struct GroupOptions {
-    /// Its name.
     pub group: GroupId,
-    /// The cluster it belongs to. Calls from another are refused.
+    /// Calls from other clusters are rejected.
     pub cluster_id: String,
     /// This node.
     pub raft_id: RaftId,
-    /// Heartbeats and elections.
     pub timing: Timing,
-    /// What "written" means for entries of a shard.
+    /// When a shard's entries count as persisted.
     pub durability: Durability,
-    /// Where its log lies.
     pub log: LogKind,
-    /// When its log is cut short, and how much of it stays.
+    /// Snapshot threshold and log retention.
     pub sizes: Sizes,
     /// The node's data directory, for the watermark and for discarded entries.
     pub data_dir: PathBuf,
@@ -72,33 +69,33 @@ impl GroupOptions {
     }
 }
 
-/// Where a group's log lies.
+/// Where a group's log and snapshots are stored.
 #[derive(Clone, Debug)]
 pub enum LogKind {
-    /// In segments and snapshot files of its own.
+    /// In segment files and snapshot files.
     Segments {
         /// The directory of the segments.
         log_dir: PathBuf,
         /// The directory of the snapshots.
         snapshot_dir: PathBuf,
-        /// Sizes.
+        /// Segment and cache sizes.
         options: LogOptions,
-        /// Where the log is kept for longer than the group needs it.
+        /// Log archiving for point-in-time recovery, if enabled.
         archive: Option<ArchiveOptions>,
     },
-    /// In the metadata store, snapshot included, and in memory.
+    /// In the metadata store, with a copy of the log in memory.
     Meta,
 }
 
 impl LogKind {
-    /// Where copies of the state for others are written.
+    /// Disk and directory for exported snapshots.
     fn copies(&self, world: &World) -> Option<(Arc<dyn Disk>, PathBuf)> {
         let Self::Segments { snapshot_dir, .. } = self else { return None };
         Some((world.disk.clone(), snapshot_dir.with_file_name("copies")))
     }
 }
 
-/// A group's log, of either kind.
+/// A group's log store.
 #[derive(Clone)]
 pub(crate) enum Store {
     Segments(SegmentStore),
@@ -106,7 +103,7 @@ pub(crate) enum Store {
 }
 
 impl Store {
-    /// The last index that was purged. The small log need not tell.
+    /// The last purged index. Always `None` for the metadata store.
     fn purged(&self) -> Option<u64> {
         match self {
             Self::Segments(store) => store.purged(),
@@ -114,7 +111,7 @@ impl Store {
         }
     }
 
-    /// How entries get on. Nobody traces the small log.
+    /// The entry timeline. Nothing is recorded for the metadata store.
     pub(super) fn way(&self) -> Way {
         match self {
             Self::Segments(store) => store.way(),
@@ -122,7 +119,7 @@ impl Store {
         }
     }
 
-    /// Bytes of the log behind an index, roughly. The small log need not tell.
+    /// Approximate size of the log after `index`. Always 0 for the metadata store.
     pub(super) fn bytes_after(&self, index: Option<u64>) -> u64 {
         match self {
             Self::Segments(store) => store.bytes_after(index),
@@ -131,7 +128,7 @@ impl Store {
     }
 }
 
-/// What the parts of a group share from the start.
+/// The storage components of a group, which are opened first.
 struct Parts {
     lease: Lease,
     fault: Fault,
@@ -151,14 +148,13 @@ impl From<Setup> for GroupError {
 }
 
 impl GroupHandle {
-    /// Brings `machine`, which must be empty, up from the newest snapshot and
-    /// starts the group. It is reachable over the bus on return.
+    /// Restores `machine`, which must be empty, from the newest snapshot and starts the group. On
+    /// return, the group is reachable over the cluster bus.
     ///
     /// # Errors
-    /// [`GroupError::Storage`] if what is on the disk cannot be read;
-    /// [`GroupError::Gap`] if it does not hold the whole state;
-    /// [`GroupError::Refused`] if the machine is not empty or the node takes
-    /// part in the group already.
+    /// [`GroupError::Storage`] if the stored state cannot be read. [`GroupError::Gap`] or
+    /// [`GroupError::LostState`] if it is incomplete. [`GroupError::Refused`] if the machine is not
+    /// empty or the group is already running on this node.
     #[expect(clippy::too_many_lines, reason = "it only connects the parts of a group")]
     pub async fn start<M: Machine>(
         options: GroupOptions,
@@ -241,7 +237,7 @@ impl GroupHandle {
         });
         let Some(registration) = registration else {
             let _ = world.scope.run(raft.shutdown()).await;
-            return Err(GroupError::Refused(format!("{} runs here already", options.group)));
+            return Err(GroupError::Refused(format!("group {} is already running on this node", options.group)));
         };
         if let Some(pulse) = &world.pulse {
             pulse.enter(&options.group, raft.clone(), quarantine.clone());
@@ -322,7 +318,7 @@ async fn open(options: &GroupOptions, world: &World) -> Result<Parts, GroupError
     let (store, images) = match &options.log {
         LogKind::Segments { log_dir, snapshot_dir, options: sizes, .. } => {
             let (disk, dir, sizes) = (world.disk.clone(), log_dir.clone(), *sizes);
-            // It reads all of it.
+            // Opening scans the whole log, so it is offloaded.
             let log = world.offload.run(move || Log::open(disk, &dir, sizes)).await;
             let log = log.map_err(storage("open the log"))?.map_err(storage("open the log"))?;
             let syncer =
@@ -344,10 +340,10 @@ async fn open(options: &GroupOptions, world: &World) -> Result<Parts, GroupError
     Ok(Parts { lease, fault, ballot, store, images, audience })
 }
 
-/// More cannot be due at once.
+/// Capacity of the compactor's task queue.
 const DUE_MAX: usize = 8;
 
-/// Starts openraft with elections off, and learns who the voters are.
+/// Starts openraft with elections disabled, and returns it with the current voters.
 async fn run(
     options: &GroupOptions,
     world: &World,
@@ -391,11 +387,12 @@ async fn build<L: RaftLogStorage<TypeConfig>>(
     mut log: L,
     sm: StateMachine,
 ) -> Result<Raft, GroupError> {
-    // A node may have died with a leader's snapshot in place, and before it cut off what an earlier
-    // leader had left behind that index. openraft would take that for damage.
+    // The node may have crashed after storing a leader's snapshot, but before truncating
+    // conflicting entries of an earlier term beyond its index. openraft would treat that as
+    // corruption.
     let held = log.get_log_state().await.map_err(storage("read the log"))?;
     if sm.applied().zip(held.last_log_id).is_some_and(|(kept, last)| supersedes(kept, last)) {
-        log.truncate_after(held.last_purged_log_id).await.map_err(storage("cut the log"))?;
+        log.truncate_after(held.last_purged_log_id).await.map_err(storage("truncate the log"))?;
     }
     Raft::new(me, config, network, log, sm)
         .await
@@ -416,16 +413,17 @@ fn config(options: &GroupOptions) -> Result<Config, GroupError> {
         ),
         max_payload_entries: 64,
         snapshot_policy: SnapshotPolicy::Never,
-        // How much stays is counted in bytes: see `growth`.
+        // Retention is measured in bytes; see `log_size`.
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1,
         api_batch_capacity: 1,
         api_batch_linger_ms: 0,
         broadcast_submitted_on_append: Some(true),
         enable_pre_vote: Some(true),
-        // A leader that restarts has lost its state and its followers' promise.
+        // A restarted leader has lost its applied state and its followers' promises.
         enable_leader_restore: Some(false),
-        // Unless `appendfsync` is `always`, a follower that loses power forgets what it has confirmed.
+        // Unless `appendfsync` is `always`, a follower can lose acknowledged entries in a power
+        // failure.
         allow_log_reversion: Some(true),
         enable_elect: false,
         ..Config::default()

@@ -1,4 +1,4 @@
-//! The one task that hands proposals to openraft, in order.
+//! The task that submits a group's proposals to openraft in order.
 
 use std::time::Duration;
 
@@ -13,19 +13,19 @@ use crate::outcome::{CommittedTags, Outcome, Outcomes, Ticket};
 use crate::timing::Timing;
 use crate::types::{Batch, CommittedLeaderId, Proposal, Raft, RaftId, TypeConfig};
 
-/// Taking in a batch of this size may keep a node thread for longer than a lease lasts: that of the
-/// leader before it is proposed, those of the followers afterwards.
+/// Processing a batch of this size can block a node thread for longer than the lease: the leader's
+/// before the proposal, and the followers' after it.
 const LARGE_BYTES: usize = 1 << 20;
 
-/// Followers that are silent while they take batches in have earned some patience: they manage at
-/// least so many bytes in a second.
+/// Minimum rate at which followers are assumed to process a batch. The wait for a quorum is
+/// extended accordingly.
 const INTAKE_PER_SECOND: f64 = 100e6;
 
-/// How long a proposal may wait for followers that are silent, in election timeouts. If they can hear
-/// each other, they have another leader by then.
+/// How long a proposal waits for an unresponsive quorum, in election timeouts. Followers that can
+/// reach each other have elected a new leader by then.
 const SILENCE_MAX: u32 = 5;
 
-/// A proposal, when it was made, and the term that this node led then.
+/// A proposal, its creation time, and the term that this node led at that time.
 pub(super) struct Ordered {
     pub(super) term: Option<u64>,
     pub(super) at: Instant,
@@ -50,9 +50,8 @@ impl Proposer {
         Proposer { me: options.raft_id, timing: options.timing, raft: raft.clone(), tags, sink }
     }
 
-    /// Runs until every handle of the group is gone.
+    /// Runs until all handles of the group are dropped.
     pub(super) async fn run(self, mut proposals: mpsc::UnboundedReceiver<Ordered>) {
-        // Bytes of the batch before.
         let mut taken_in = 0;
         while let Some(Ordered { term, at, proposal }) = proposals.recv().await {
             let Some(term) = term else {
@@ -70,7 +69,7 @@ impl Proposer {
             let ticket: Ticket<ClientWriteResult<TypeConfig>> =
                 Ticket::new(tag, self.me, self.tags.clone(), self.sink.clone());
             let write = self.raft.write(Batch { stamp, payload });
-            // A group that has stopped drops the ticket, which reports that.
+            // A stopped group drops the responder, which reports an unknown outcome.
             let _ = write.responder(ticket).with_leader(CommittedLeaderId::new(term)).await;
         }
     }
@@ -85,17 +84,18 @@ impl Proposer {
             || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < lease)
     }
 
-    /// openraft refuses writes without a lease, so the followers are asked anew, until `end`: one whose
-    /// disk keeps it busy for a moment is no reason to turn clients away. Whether this node still leads,
-    /// the write itself will tell. Without a majority there is no answer at all, and all that was proposed
-    /// meanwhile waits for it; but each no longer than it would have by itself.
+    /// Tries to renew openraft's lease until `end`. openraft rejects writes without a lease, and a
+    /// follower that is briefly blocked on its disk should not cause client errors. The result is
+    /// ignored, because the write itself fails if leadership is lost. Without a quorum, later
+    /// proposals queue behind this one, but each only until its own deadline.
     async fn ask_for_a_lease(&self, end: Instant) {
         loop {
             let asked = Instant::now();
             let option = LinearizerOption::new(Some(Duration::ZERO), true);
             let option = option.with_wait_timeout(end.saturating_duration_since(asked));
             let is_confirmed = self.raft.get_read_linearizer(option).await.is_ok();
-            // A lease counts from the question. After a late answer it may be over already.
+            // A lease starts when the request is sent, so it may have expired by the time of a late
+            // reply.
             if !is_confirmed
                 || asked.elapsed() < self.timing.election_max / 2
                 || Instant::now() >= end
@@ -108,7 +108,7 @@ impl Proposer {
     fn known_leader(&self) -> Option<RaftId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        // What a group knew when it stopped is no help.
+        // The leader known to a stopped group is stale.
         metrics.running_state.as_ref().ok()?;
         metrics.current_leader.filter(|leader| *leader != self.me)
     }

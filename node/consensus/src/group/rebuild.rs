@@ -1,9 +1,8 @@
-//! A state that is wrong is replaced by that of another member.
+//! Replaces a diverged state with a snapshot from another member.
 //!
-//! What a node has promised, its vote and its log, stays where it is. Only the snapshot that it would
-//! start from is another's: the node fetches one that holds more than its own, and starts again, from
-//! that and its own log. While it fetches, it goes on voting and writing the log, so that the group is
-//! never short of a member for longer than a restart takes.
+//! The node keeps its vote and its log. It fetches a snapshot that is newer than its own, then
+//! restarts from that snapshot and its own log. It keeps voting and appending during the fetch, so
+//! the group lacks a member only during the restart.
 
 use std::io;
 
@@ -16,7 +15,7 @@ use crate::bus::Incoming;
 use crate::network::peers::{Lane, Peers};
 use crate::types::RaftId;
 
-/// What fetching a snapshot takes.
+/// The resources needed to fetch a snapshot.
 pub(super) struct Fetching {
     pub(super) cluster_id: String,
     pub(super) peers: Peers,
@@ -24,14 +23,15 @@ pub(super) struct Fetching {
 }
 
 impl GroupHandle {
-    /// Fetches a snapshot from another member that holds everything up to `index` at least, and
-    /// makes it one of this node's. It takes effect at the next start. Returns the last index in it.
+    /// Fetches a snapshot that covers at least `index` from the member `from` and stores it. It
+    /// takes effect at the next start. Returns the snapshot's last index.
     ///
-    /// The caller sees to it that this node takes no snapshots of its own from here on, so that the
-    /// log behind the other one stays and the other one is the newest.
+    /// The caller must prevent this node from taking further snapshots, so that the fetched one
+    /// stays the newest and the log after it is not purged.
     ///
     /// # Errors
-    /// If the member does not answer or breaks off, or this node's disk fails.
+    /// Returns an error if the member is unreachable, the transfer is interrupted or the local
+    /// write fails.
     pub async fn fetch_snapshot(&self, from: RaftId, index: u64) -> io::Result<u64> {
         let Fetching { cluster_id, peers, incoming } = &self.0.fetching;
         let route = wire::Route {
@@ -46,7 +46,7 @@ impl GroupHandle {
             let mut inbound = client.fetch_snapshot(wanted).await?.into_inner();
             let first = inbound.message().await?.and_then(|chunk| chunk.part);
             let Some(Part::Header(header)) = first else {
-                return Err(Status::data_loss("a snapshot starts with its header"));
+                return Err(Status::data_loss("a snapshot stream must start with a header"));
             };
             incoming.receive(&header, &mut inbound).await?;
             Ok(header.last.map_or(0, |last| last.index))

@@ -1,4 +1,4 @@
-//! What a group looks like from outside.
+//! The observable state of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,60 +12,55 @@ use crate::fault::Fault;
 use crate::lease::Lease;
 use crate::types::{LogPosition, Raft, RaftId};
 
-/// What this node is in the group.
+/// This node's role in a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Receives the log without a vote.
     Learner,
     /// Receives the log and votes.
     Follower,
-    /// Stands for election.
     Candidate,
-    /// Writes the log.
     Leader,
-    /// Nothing yet, or nothing any more.
+    /// The group has not started yet, or has stopped.
     #[default]
     Stopped,
 }
 
-/// What others react to: roles and members. Changes rarely.
+/// Role, leader, term and membership, similar to etcd's soft state. Changes rarely.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// What this node is.
     pub role: Role,
-    /// Who leads, as far as this node knows.
+    /// The leader known to this node, if any.
     pub leader: Option<RaftId>,
     /// The newest term that this node knows of.
     pub term: u64,
-    /// On a leader: it has applied an entry of its own term, so that reads can
-    /// be answered and leadership announced.
+    /// Whether this node is the leader and has applied an entry of its own term, so that it can
+    /// serve reads and announce its leadership.
     pub is_ready: bool,
-    /// Members that count for majorities.
     pub voters: BTreeSet<RaftId>,
-    /// Members that do not.
     pub learners: BTreeSet<RaftId>,
-    /// A change of voters is half done: `voters` are the old ones and the new ones.
+    /// Whether the group is in joint consensus. `voters` is then the union of the old and new
+    /// voters.
     pub is_changing: bool,
-    /// Why this group has failed on this node, if it has. Final.
+    /// The error that stopped the group on this node, if any. Never cleared.
     pub fault: Option<String>,
 }
 
-/// A group's standing and how far its log has come; by default those of one that has yet to start.
+/// A group's Raft state and log positions. The default describes a group that has not started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Roles and members.
     pub standing: Standing,
     /// The last index in this node's log.
     pub last_index: Option<u64>,
-    /// The last position known to be on a majority.
+    /// The last position known to be committed.
     pub committed: Option<LogPosition>,
     /// The last position applied on this node.
     pub applied: Option<LogPosition>,
     /// The last position in this node's newest snapshot.
     pub snapshot: Option<LogPosition>,
-    /// The last position no longer in this node's log.
+    /// The last position purged from this node's log.
     pub purged: Option<LogPosition>,
-    /// On a leader: what each other member is known to hold.
+    /// On a leader, the match position of every other member.
     pub replicated: BTreeMap<RaftId, Option<LogPosition>>,
 }
 
@@ -113,7 +108,7 @@ impl Standing {
             voters: membership.voter_ids().collect(),
             learners: membership.learner_ids().collect(),
             is_changing: membership.get_joint_config().len() > 1,
-            // Being told to stop is no failure.
+            // A requested shutdown is not a fault.
             fault: fault.or_else(|| {
                 stopped.filter(|fatal| **fatal != Fatal::Stopped).map(ToString::to_string)
             }),
@@ -121,7 +116,7 @@ impl Standing {
     }
 }
 
-/// Keeps the standing up to date until the group stops.
+/// Publishes the [`RaftState`] and updates the watchdog until the group stops.
 pub(super) async fn follow(
     raft: Raft,
     lease: Lease,
@@ -146,7 +141,7 @@ pub(super) async fn follow(
             return;
         }
         tokio::select! {
-            // Openraft drops the sender when it has stopped, for whatever reason.
+            // openraft drops the sender when it stops.
             changed = server.changed() => if changed.is_err() { break },
             changed = data.changed(), if waits_for_apply => if changed.is_err() { break },
             _ = faults.changed() => {}
@@ -155,10 +150,10 @@ pub(super) async fn follow(
     lease.poison();
     let mut last = Standing::of(&raft, &lease, faults.borrow().clone());
     if last.role != Role::Stopped {
-        // Openraft's task has died without a word.
+        // openraft's task ended without reporting an error.
         last.role = Role::Stopped;
         (last.leader, last.is_ready) = (None, false);
-        last.fault = Some("the group's task has died".to_owned());
+        last.fault = Some("the Raft task terminated unexpectedly".to_owned());
     }
     beats.follow(&last, &lease);
     standing.send_replace(last);

@@ -1,17 +1,18 @@
-//! Noticing that the leader's process is gone.
+//! Fast failure detection for a leader whose process has exited.
 //!
-//! A follower that hears nothing may have a slow leader, or be slow itself, and so it waits for a good
-//! while longer than the leader's lease before it campaigns. But where nobody listens at the leader's
-//! address any more, the machine is there and the process is not: waiting for it is in vain. So a
-//! follower that has heard nothing for a moment knocks, and if it is refused, campaigns as soon as the
-//! lease is over.
+//! A follower that receives no heartbeats cannot tell a failed leader from a slow one, or from its
+//! own slowness, so it normally waits well beyond the leader's lease before it campaigns. If the
+//! leader's address refuses connections, however, the machine is up and the process is not. A
+//! follower that has missed a few heartbeats therefore probes that address. If the connection is
+//! refused, it campaigns as soon as the lease has expired.
 //!
-//! It is not a shortcut around the lease. A refusal may be the word of a firewall, and whoever is behind
-//! that still answers reads; so everybody keeps the promise to the old leader to its last moment, and a
-//! vote is asked for in advance ([pre-vote]) as in any election. A leader that a majority hears is in no
-//! danger, whatever is wrong with its address.
+//! This never shortens the lease. The refusal may come from a firewall in front of a leader that
+//! still serves reads, so every follower keeps its promise to the end, and the election starts with
+//! a [pre-vote] as usual. A leader that reaches a quorum is not deposed, even if its own address is
+//! unreachable.
 //!
-//! The followers notice at the same time. They take turns, so that they do not split the votes.
+//! All followers detect the failure at the same time. They campaign in alternating time slots to
+//! avoid split votes.
 //!
 //! [pre-vote]: openraft::Config::enable_pre_vote
 
@@ -29,13 +30,14 @@ use crate::timing::Timing;
 use crate::types::{Raft, RaftId};
 use crate::world::World;
 
-/// A leader that lives is heard of more often than this, in heartbeats.
+/// The leader is probed after this many heartbeat intervals without contact.
 const SILENCE_MIN: f64 = 2.4;
 
-/// For how long it is one follower's turn: an election takes a few milliseconds.
+/// Length of one follower's time slot. An election takes a few milliseconds.
 const TURN: Duration = Duration::from_millis(40);
 
-/// How often it asks for votes meanwhile: the others' promises may end a little later.
+/// Interval between campaigns within a slot. The other followers' promises may expire slightly
+/// later.
 const RETRY: Duration = Duration::from_millis(5);
 
 pub(super) struct Vigil {
@@ -64,7 +66,7 @@ impl Vigil {
         }
     }
 
-    /// Watches over every leader that this node follows, until the group stops.
+    /// Monitors the current leader until the group stops.
     pub(super) async fn keep(self, mut standing: watch::Receiver<Standing>) {
         let silence_min = self.timing.heartbeat.mul_f64(SILENCE_MIN);
         loop {
@@ -79,7 +81,7 @@ impl Vigil {
             if heard.elapsed() < silence_min {
                 sleep_until(heard + silence_min).await;
             } else if Instant::now() < self.turns_end(heard) && self.is_gone(leader).await {
-                tracing::info!("nobody listens where the leader {leader:016x} was");
+                tracing::info!(leader = %format_args!("{leader:016x}"), "the leader's address refuses connections");
                 self.succeed(&now, heard, &mut standing).await;
             } else {
                 sleep(self.timing.heartbeat).await;
@@ -87,13 +89,13 @@ impl Vigil {
         }
     }
 
-    /// The leader that this node could succeed.
+    /// Returns the current leader if this node is a voting follower.
     fn followed(&self, standing: &Standing) -> Option<RaftId> {
         let may_lead = standing.role == Role::Follower && standing.voters.contains(&self.me);
         standing.leader.filter(|leader| may_lead && *leader != self.me)
     }
 
-    /// From then on the usual timers have taken over.
+    /// The time after which only the regular election timer applies.
     fn turns_end(&self, heard: Instant) -> Instant {
         heard + self.timing.election_max * 2
     }
@@ -103,7 +105,8 @@ impl Vigil {
         refused.unwrap_or(false)
     }
 
-    /// Campaigns whenever it is this node's turn, until something has changed.
+    /// Campaigns in this node's time slots until the Raft state changes, a leader makes contact or
+    /// the deadline passes.
     async fn succeed(
         &self,
         before: &Standing,
@@ -123,7 +126,7 @@ impl Vigil {
             let turn = free_at.elapsed().as_nanos() / TURN.as_nanos();
             let is_my_turn = turn as usize % others.len().max(1) == place;
             if is_my_turn && self.quarantine.may_campaign() {
-                // A group that has stopped says so in its standing.
+                // A stopped group reports the error in its `RaftState`.
                 let _ = self.raft.trigger().elect(true).await;
             }
         }

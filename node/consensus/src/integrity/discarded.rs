@@ -94,8 +94,9 @@ impl Integrity {
             return Ok(());
         }
         let problem = io::Error::other(format!(
-            "this node has writes that its shard has lost, from entry {first}; they are preserved \
-             in {shown}; `cluster-cli repair` gives it the state of the others"
+            "this node has writes that its shard has lost, from entry {first}; they are \
+             preserved in {shown}; run `cluster-cli repair` to resync it from the other \
+             replicas"
         ));
         Err(self.fault.raise("follow the leader", problem))
     }

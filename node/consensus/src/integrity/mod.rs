@@ -43,7 +43,7 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a recovering node checks whether it has caught up.
 const CATCH_UP_POLL: Duration = Duration::from_millis(10);
 
-/// Something that an operator should be told about a group's storage on this node.
+/// An event concerning a group's storage on this node, to be reported to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IntegrityEvent {
     /// The node has entered recovery.

@@ -1,4 +1,4 @@
-//! A group's vote: the one thing that must never be forgotten or go back.
+//! Persists a group's vote (Raft's hard state), which must never be lost or rolled back.
 
 use std::io;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::fault::Fault;
 use crate::lease::Lease;
 use crate::types::{GroupId, Vote};
 
-/// Reads and writes a group's vote.
+/// Stores a group's vote and the longest lease that this node may have granted.
 #[derive(Clone)]
 pub(crate) struct Ballot {
     records: Records,
@@ -70,14 +70,14 @@ impl Ballot {
         written.await.map_err(|error| self.fault.raise("write the lease duration", error))
     }
 
-    /// Durable on return, whatever the durability of entries: a node that
-    /// forgets its vote may vote twice in a term.
+    /// Stores a vote and updates the lease. The vote is synced regardless of the durability of
+    /// entries, because a node that forgets it could vote twice in a term.
     pub(crate) async fn save(&self, vote: &Vote) -> io::Result<()> {
         self.lease.vote_saved(vote);
         self.restore(vote).await
     }
 
-    /// Stores a vote without acting on it.
+    /// Stores a vote durably without updating the lease.
     pub(crate) async fn restore(&self, vote: &Vote) -> io::Result<()> {
         let bytes = codec::vote_to_wire(vote).encode_to_vec();
         let written = async {

@@ -1,8 +1,8 @@
-//! The topology group's log: a few small entries, kept in the metadata store
-//! and, whole, in memory.
+//! The topology group's log: a few small entries in the metadata store, all of which are also held
+//! in memory.
 //!
-//! Keys: `raft/<group>/log/<index, 8 bytes big-endian>` holds an entry as on
-//! the wire, `raft/<group>/purged` the last position that is gone.
+//! The key `raft/<group>/log/<index, 8 bytes big-endian>` holds an entry in its protobuf encoding,
+//! and `raft/<group>/purged` holds the last purged log id.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -21,7 +21,7 @@ use crate::fault::Fault;
 use crate::integrity::position;
 use crate::types::{Entry, GroupId, LogId, TypeConfig, Vote};
 
-/// A small log and its vote. Cheap to clone.
+/// A log store backed by the metadata store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct MetaStore(Arc<Inner>);
 
@@ -50,7 +50,7 @@ impl MetaStore {
     /// Loads the log.
     ///
     /// # Errors
-    /// If the metadata store fails or holds something else under our keys.
+    /// Returns an error if the metadata store fails or a record cannot be decoded.
     pub(crate) fn open(
         records: Records,
         group: &GroupId,
@@ -75,7 +75,6 @@ impl MetaStore {
         Ok(Self(Arc::new(Inner { records, prefix, held, reach, ballot, fault })))
     }
 
-    /// How far the log reaches, now and later.
     pub(crate) fn reach(&self) -> Reach {
         self.0.reach.clone()
     }
@@ -174,7 +173,7 @@ impl RaftLogStorage<TypeConfig> for MetaStore {
             self.0.reach.set(held.last());
             cut
         };
-        // From the end, so that a crash leaves no hole.
+        // Delete from the end, so that a crash leaves no gap.
         let deleted = self.delete(cut.into_keys().rev()).await;
         deleted.map_err(|error| self.0.fault.raise("truncate the log", error))
     }

@@ -1,5 +1,5 @@
-//! Where a group's log lies: a shard's in segments of its own, the topology's
-//! as records of the metadata store. Votes of both lie in the metadata store.
+//! openraft log stores. A shard's log is stored in segment files, and the topology group's log in
+//! the metadata store. The votes of both are in the metadata store.
 
 mod ballot;
 mod meta;
@@ -19,7 +19,7 @@ pub(crate) use self::meta::MetaStore;
 pub(crate) use self::segments::SegmentStore;
 use crate::world::Offload;
 
-/// The metadata store, for whoever must not keep the node thread while it syncs.
+/// The metadata store, with syncs offloaded from the node thread.
 #[derive(Clone)]
 pub(crate) struct Records {
     pub(crate) meta: Arc<dyn Meta>,
@@ -34,8 +34,7 @@ impl Records {
     }
 }
 
-/// How far a group's log reaches, for whoever only wants to know that. Cheap to
-/// clone.
+/// The index range of a group's log, readable without locking the log. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reach {
     start: Arc<AtomicU64>,
@@ -43,7 +42,7 @@ pub(crate) struct Reach {
 }
 
 impl Reach {
-    /// Whether a reader has found that the log begins behind this index.
+    /// Whether a reader has found the log to start after `index`.
     pub(crate) fn is_purged(&self, index: u64) -> bool {
         index < self.start.load(Ordering::Relaxed)
     }
@@ -52,19 +51,17 @@ impl Reach {
         self.start.store(first, Ordering::Relaxed);
     }
 
-    /// The index behind the last entry.
+    /// The last index plus one.
     pub(crate) fn end(&self) -> u64 {
         self.end.load(Ordering::Relaxed)
     }
 
-    /// This is the last entry from now on.
     pub(crate) fn set(&self, last: Option<u64>) {
         self.end.store(last.map_or(0, |index| index + 1), Ordering::Relaxed);
     }
 }
 
-/// The part of `wanted` that lies within `held`, as a half-open interval that
-/// may be empty.
+/// Intersects `wanted` with `held`. The resulting half-open range may be empty.
 fn clamp(wanted: &impl RangeBounds<u64>, held: std::ops::Range<u64>) -> std::ops::Range<u64> {
     let start = match wanted.start_bound() {
         Bound::Included(start) => *start,

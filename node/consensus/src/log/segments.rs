@@ -1,4 +1,4 @@
-//! A shard's log: openraft's view of the AOF segments.
+//! A shard's log store: adapts the AOF segments to openraft.
 
 use std::fmt::Debug;
 use std::io;
@@ -25,16 +25,16 @@ use crate::world::Offload;
 /// entry is read, however large.
 const READ_BYTES: usize = 1 << 20;
 
-/// How much of what a node without followers has applied stays in memory, bytes.
+/// Bytes of applied entries that stay cached on a node without followers.
 const ALONE_BYTES: usize = 256 << 10;
 
-/// An entry of this size may be more than the log keeps in memory …
+/// An entry of at least this size may exceed the cache limit.
 const LARGE_BYTES: usize = 1 << 20;
 
-/// … but stays there for this long, and until it has been applied, for whoever asks for it then.
+/// A large entry stays cached for at least this long, and until it has been applied.
 const LARGE_KEPT: Duration = Duration::from_secs(1);
 
-/// A shard's log, its vote, and whoever makes it durable. Cheap to clone.
+/// A shard's log, vote store and syncer. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SegmentStore(Arc<Inner>);
 
@@ -64,12 +64,10 @@ impl SegmentStore {
         Self(Arc::new(Inner { log, syncer, ballot, reach, way, audience, fault, offload }))
     }
 
-    /// How far the log reaches, now and later.
     pub(crate) fn reach(&self) -> Reach {
         self.0.reach.clone()
     }
 
-    /// How entries get on.
     pub(crate) fn way(&self) -> Way {
         self.0.way.clone()
     }
@@ -79,12 +77,13 @@ impl SegmentStore {
         self.log().purged().map(|(index, _)| index)
     }
 
-    /// Bytes of the log behind an index, roughly.
+    /// Approximate size of the log after `index`.
     pub(crate) fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.log().bytes_after(index)
     }
 
-    /// Committed entries from `from` on, for the archive.
+    /// Locates the committed entries from `from` through `upto` for the archiver, limited to about
+    /// `bytes`.
     pub(crate) fn stretch(&self, from: u64, upto: u64, bytes: u64) -> Option<Stretch> {
         self.log().stretch(from, upto, bytes)
     }
@@ -94,7 +93,7 @@ impl SegmentStore {
         self.log().cached_bytes()
     }
 
-    /// Changes how entries are made durable from the next one on.
+    /// Replaces the syncer, starting with the next append.
     pub(crate) fn set_syncer(&self, syncer: Syncer) {
         self.log().set_relaxed(syncer.is_relaxed());
         *self.0.syncer.lock().expect("no panic while held") = syncer;
@@ -106,14 +105,14 @@ impl SegmentStore {
         let syncer = self.0.syncer.lock().expect("no panic while held").clone();
         let (done, told) = oneshot::channel();
         syncer.force(ticket, move |outcome| {
-            // Whoever has stopped waiting does not need to know.
+            // The caller may have stopped waiting.
             let _ = done.send(outcome);
         });
         let outcome = told.await.map_err(io::Error::other).flatten();
         outcome.map_err(|error| self.0.fault.raise("sync the log", error))
     }
 
-    /// Runs `look` while holding the log's lock.
+    /// Runs `f` while holding the log's lock.
     pub(crate) fn with<R>(&self, look: impl FnOnce(&mut Log) -> R) -> R {
         look(&mut self.log())
     }
@@ -156,8 +155,9 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let range = self.held(&(start..end));
-        // When a follower turns out to have forgotten entries, openraft purges without regard to the
-        // stream that it has given up. That one would send whatever it gets as if there were no gap.
+        // When a follower turns out to have lost entries, openraft purges without regard to the
+        // replication stream that it has abandoned. That stream would send any entries returned
+        // here as if there were no gap.
         if range.start > start {
             self.0.reach.begins_at(range.start);
             return Ok(Vec::new());
@@ -165,7 +165,7 @@ impl RaftLogReader<TypeConfig> for SegmentStore {
         if range.is_empty() { Ok(Vec::new()) } else { self.read(range.start, range.end) }
     }
 
-    /// A piece at a time: after a restart, a whole log may have to be applied.
+    /// Reads in chunks, because the whole log may have to be applied after a restart.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -274,24 +274,24 @@ impl Inner {
     }
 }
 
-/// Makes a purge durable where it takes no time from the node.
+/// Makes a purge durable off the node thread.
 async fn finish(store: Weak<Inner>, purge: Purge, offload: Offload) {
-    // A node that stops leaves it to the next start.
+    // If the node is stopping, the next start completes the purge.
     let Ok(purged) = offload.run(move || purge.run()).await else { return };
     if let Some(store) = store.upgrade() {
-        // Whoever watches over the group is told of a failure.
+        // A failure is reported through the group's fault.
         let _ = store.end_purge(purged);
     }
 }
 
-/// Removes files where it takes no time from the node.
+/// Deletes purged segments off the node thread.
 async fn remove(surplus: Surplus, offload: Offload) {
     if let Err(error) = offload.run(move || surplus.remove()).await.flatten() {
-        tracing::warn!("remove purged segments, which the next start will do: {error}");
+        tracing::warn!(%error, "failed to remove purged segments; the next start will remove them");
     }
 }
 
-/// Gives the memory of a large entry back when it has served.
+/// Evicts a large entry from the cache once it has been applied.
 async fn forget(store: Weak<Inner>, index: u64) {
     loop {
         tokio::time::sleep(LARGE_KEPT).await;

@@ -1,4 +1,4 @@
-//! openraft's own suite against both log stores, and what it leaves out.
+//! Runs openraft's storage test suite and additional tests against both log stores.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -164,7 +164,7 @@ where
     store.truncate_after(Some(LogId::new_term_index(3, 34))).await.unwrap();
     store.append([entry(4, 35, 5)], IOFlushed::noop()).await.unwrap();
     store.purge(LogId::new_term_index(3, 9)).await.unwrap();
-    // That becomes durable when the node has a moment.
+    // Let the background task make the purge durable.
     tokio::task::yield_now().await;
 
     disk.crash(11);

@@ -1,4 +1,4 @@
-//! Calls beside replication, to one peer at a time.
+//! Client for the admin service of the cluster bus.
 
 use std::io;
 
@@ -11,11 +11,11 @@ use crate::bus::{Announcement, ProposeError, propose_result};
 use crate::types::{GroupId, RaftId};
 
 impl Peers {
-    /// Asks `target` to propose `payload` to a group that it leads, and waits
-    /// until it has been applied there.
+    /// Forwards `payload` to `target`, the leader of `group`, and waits until it has been applied
+    /// there.
     ///
     /// # Errors
-    /// [`ProposeError`]; a call that broke off is [`ProposeError::Unknown`].
+    /// See [`ProposeError`]. An interrupted call is [`ProposeError::Unknown`].
     pub async fn propose(
         &self,
         target: RaftId,
@@ -38,10 +38,10 @@ impl Peers {
         }
     }
 
-    /// Tells `target` who leads a shard.
+    /// Notifies `target` of a shard's new leader.
     ///
     /// # Errors
-    /// If it cannot be reached or does not want to hear.
+    /// Returns an error if `target` is unreachable or rejects the call.
     pub async fn announce(
         &self,
         target: RaftId,
@@ -58,17 +58,16 @@ impl Peers {
         Ok(())
     }
 
-    /// Asks whether `target` is there, in this cluster, and itself.
+    /// Checks that `target` is reachable.
     ///
     /// # Errors
-    /// If it is not.
+    /// Returns an error if it is unreachable or in another cluster, or if another node answers.
     pub async fn ping(&self, me: RaftId, target: RaftId, cluster_id: &str) -> io::Result<()> {
         self.exchange(me, target, cluster_id, Bytes::new()).await?;
         Ok(())
     }
 
-    /// A ping that tells `target` the news of this node and returns those of
-    /// the other.
+    /// Pings `target` with this node's opaque status `news`, and returns the target's status.
     ///
     /// # Errors
     /// As [`Peers::ping`].
@@ -91,13 +90,14 @@ impl Peers {
         if reply.node == target {
             return Ok(reply.news);
         }
-        Err(io::Error::other(format!("node {:016x} answers instead", reply.node)))
+        Err(io::Error::other(format!("node {:016x} answered instead", reply.node)))
     }
 
-    /// Asks `target`, which leads `group`, to make `to` its leader.
+    /// Asks `target`, the leader of `group`, to transfer leadership to `to`.
     ///
     /// # Errors
-    /// If it cannot be reached; [`io::ErrorKind::PermissionDenied`] if it says why it will not.
+    /// Returns an error if `target` is unreachable, or [`io::ErrorKind::PermissionDenied`] with its
+    /// reason if it declines.
     pub async fn hand_over(
         &self,
         target: RaftId,
@@ -118,7 +118,7 @@ pub(super) fn rpc_error(status: &Status) -> io::Error {
     io::Error::other(format!("{:?}: {}", status.code(), status.message()))
 }
 
-/// Whether the peer, or the gate before it, turned the call away unread.
+/// Whether the peer rejected the call before processing it.
 fn was_refused(status: &Status) -> bool {
     matches!(status.code(), Code::Unauthenticated | Code::FailedPrecondition | Code::Unimplemented)
 }

@@ -1,4 +1,4 @@
-//! The sending side of what clients publish: one stream to each peer.
+//! Client for the Pub/Sub service of the cluster bus, with one stream per peer.
 
 use std::io;
 
@@ -11,11 +11,11 @@ use crate::bus::Interests;
 use crate::types::RaftId;
 
 impl Peers {
-    /// Opens a stream to `target` and sends `parcels` on it. Returns what the
-    /// other wants to be sent, which ends when the connection does.
+    /// Opens a Pub/Sub stream to `target` and sends `batches` on it. Returns the target's
+    /// subscription updates, which end when the connection closes.
     ///
     /// # Errors
-    /// If it cannot be reached or does not want to hear.
+    /// Returns an error if `target` is unreachable or rejects the stream.
     pub async fn converse(
         &self,
         (me, target): (RaftId, RaftId),

@@ -1,4 +1,4 @@
-//! The sending side of slots that move to another shard.
+//! Client for the migration service of the cluster bus, used by the source shard.
 
 use std::io;
 
@@ -10,11 +10,11 @@ use super::peers::Peers;
 use crate::bus::Receipts;
 
 impl Peers {
-    /// Opens a stream for an attempt of a job and sends `parcels` on it. Returns what the other
-    /// confirms, which ends when the connection does.
+    /// Opens a stream for one attempt of a migration job and sends `chunks` on it. Returns the
+    /// target's acknowledgments, which end when the connection closes.
     ///
     /// # Errors
-    /// If it cannot be reached or does not want to hear.
+    /// Returns an error if the target is unreachable or rejects the stream.
     pub async fn transfer(
         &self,
         opening: wire::Opening,

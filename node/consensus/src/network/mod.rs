@@ -1,4 +1,4 @@
-//! How openraft talks to the other members of a group.
+//! The client side of the cluster bus, including openraft's network implementation.
 
 mod admin;
 mod dial;
@@ -47,7 +47,7 @@ pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Image>;
 type RpcError = RPCError<TypeConfig>;
 type Appended = Result<StreamAppendResult<TypeConfig>, RpcError>;
 
-/// Makes a [`Network`] for each task that talks to a member.
+/// Creates a [`Network`] for each openraft task that communicates with a member.
 #[derive(Clone)]
 pub(crate) struct NetworkFactory {
     pub(crate) cluster_id: String,
@@ -86,15 +86,15 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// One task's way to one member.
+/// One openraft task's client for one member.
 pub(crate) struct Network {
     target: RaftId,
     route: wire::Route,
     ours: NetworkFactory,
-    /// Never contended, and never locked: openraft wants a network that is
-    /// `Sync`, and a call that is under way is not.
+    /// Never locked. The mutex only makes the network `Sync`, which openraft requires and a pending
+    /// call is not.
     pipe: Mutex<Option<Pipe>>,
-    /// The pipe's.
+    /// The lane on which `stream` was opened.
     lane: Lane,
 }
 
@@ -123,7 +123,7 @@ impl Network {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is handed to `map_err`")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn unreachable(error: io::Error) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&error))
 }
@@ -139,19 +139,18 @@ fn vote_response(reply: wire::VoteReply) -> Result<VoteResponse<TypeConfig>, Rpc
     Ok(VoteResponse::new(vote, reply.last.map(codec::log_id_from_wire), reply.granted))
 }
 
-/// One run of requests over the pipe.
+/// One `stream_append` call from openraft, served by the long-lived append stream.
 struct Session<'a, S> {
     network: &'a mut Network,
     input: Option<S>,
     pace: Pace,
-    /// The first index that the follower is not known to have, once something is known.
+    /// The first index that the follower is not known to have. `None` before the first request.
     wants: Option<u64>,
     over: bool,
 }
 
-/// What happens next in a session.
 enum Event {
-    /// The log that the follower needs next is to go.
+    /// The entries that the follower needs next are about to be purged.
     LeftBehind,
     Reply(Result<StreamAppendResult<TypeConfig>, Status>),
     Request(Option<AppendEntriesRequest<TypeConfig>>),
@@ -174,7 +173,7 @@ where
                     }
                     self.wants = Some(matched.map_or(0, |it| it.index + 1));
                 } else {
-                    // The follower ends the stream after a refusal.
+                    // The follower closes the stream after a rejection.
                     self.network.close_pipe();
                     self.over = true;
                 }
@@ -189,7 +188,7 @@ where
         Some((result, self))
     }
 
-    /// Sends until there is a reply; `None` once everything is answered.
+    /// Sends requests until a reply arrives. Returns `None` once all requests have been answered.
     async fn exchange(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, Status>> {
         let Network { pipe, route, ours, lane, .. } = &mut *self.network;
         let pipe = pipe.get_mut().expect("never locked").as_mut()?;
@@ -197,19 +196,19 @@ where
             if self.input.is_none() && !pipe.is_busy() {
                 return None;
             }
-            // Heartbeats need no log.
+            // Heartbeats do not read the log, so the cutoff does not apply.
             let wants = self.wants.filter(|_| *lane == Lane::Entries);
             let left = pin!(ours.stragglers.include(wants));
             match next_event(left, pipe, self.input.as_mut(), &mut self.pace).await {
                 Event::LeftBehind => {
-                    let reason = "it is too slow for the log, which is cut without it";
+                    let reason = "the follower is lagging and blocks log purging";
                     return Some(Err(Status::aborted(reason)));
                 }
                 Event::Reply(reply) => return Some(reply),
                 Event::Request(Some(request)) => {
                     let next = request.prev_log_id.map_or(0, |it| it.index + 1);
                     if *lane == Lane::Entries && ours.reach.is_purged(next) {
-                        return Some(Err(Status::aborted("the log that it needs is gone")));
+                        return Some(Err(Status::aborted("the entries that the follower needs have been purged")));
                     }
                     self.pace.sent(&request);
                     self.wants.get_or_insert(next);
@@ -219,7 +218,8 @@ where
                         return Some(Err(status));
                     }
                     if pipe.is_catching_up() {
-                        // A whole window read from the segments at once would keep clients waiting.
+                        // Reading a whole window from the segments without yielding would delay
+                        // clients.
                         tokio::task::yield_now().await;
                     }
                 }
@@ -285,14 +285,15 @@ impl RaftNetworkV2<TypeConfig> for Network {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // openraft has a task for heartbeats, whose sessions are of one request. Whatever is not
-        // recognised as one would only have to wait its turn between entries.
+        // The sessions of openraft's heartbeat task have exactly one request. A heartbeat that is
+        // not recognized this way would only be queued behind entries.
         let is_single = input.size_hint().1 == Some(1);
         let lane = if is_single { Lane::Prompt } else { Lane::Entries };
         Box::pin(async move {
             match self.pipe(lane) {
                 Ok(pipe) => pipe.begin_session(),
-                // Between two attempts openraft waits nowhere but where it is asked for a request.
+                // openraft backs off only while it is polled for a request, so take one before
+                // failing.
                 Err(error) => return Ok(input.take(1).map(move |_| Err(error.clone())).boxed()),
             }
             let pace = Pace::new(self.ours.reach.clone());
@@ -358,8 +359,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        // Whoever started the transfer: from here on followers may forget the
-        // lease that they granted.
+        // However the transfer was started, this request releases the followers from their leases.
         self.ours.lease.revoke();
         let message = wire::TransferLeaderRequest {
             route: Some(self.route.clone()),

@@ -1,16 +1,14 @@
-//! When openraft is asked for the next request to a follower.
+//! Decides when to poll openraft for the next append request to a follower.
 //!
-//! A commit index travels with the entries that come behind it. When there are
-//! none, openraft makes a request of its own for it, which costs leader and
-//! follower as much as a batch of entries does: under load, half of all
-//! messages. So it is asked only when the log reaches further than what has
-//! been sent; for the sake of a lone commit index it is asked after
-//! [`PATIENCE`], and not before everything under way has been answered.
+//! The commit index is piggybacked on the next entries. Without new entries, openraft creates an
+//! empty request for it, which costs the leader and the follower as much as a batch does and would
+//! make up half of all messages under load. openraft is therefore polled only when the log has
+//! unsent entries. For a commit index alone, it is polled after [`COMMIT_DELAY`], and only once all
+//! in-flight requests have been answered.
 //!
-//! The second condition is also one of the lease. openraft takes the reply to
-//! an earlier request that reached as far for an acknowledgement of the later,
-//! empty one, and would count the lease from the moment that one was sent,
-//! which the follower may never have heard of.
+//! The latter condition also protects the lease. openraft treats the reply to an earlier request
+//! with the same last index as an acknowledgment of the later, empty one. It would then count the
+//! lease from the send time of a request that the follower may never have received.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -23,19 +21,18 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use crate::log::Reach;
 use crate::types::TypeConfig;
 
-/// How long a commit index waits for entries to travel with. Longer than it
-/// takes to fill a batch, and short for a reader on a follower.
+/// How long a commit index waits for entries to be sent with. Longer than it takes to fill a batch,
+/// but short for a reader on a follower.
 const PATIENCE: Duration = Duration::from_millis(1);
 
-/// The state of one session.
+/// Pacing state of one session.
 pub(super) struct Pace {
-    /// The leader's own log.
     reach: Reach,
-    /// The index behind the last entry that has been sent.
+    /// The last sent index plus one.
     sent: u64,
-    /// Since the last request, openraft has said that there is no other.
+    /// Whether openraft has returned `Pending` since the last request.
     asked: bool,
-    /// When it is asked without new entries.
+    /// Expires when openraft may be polled without new entries.
     patience: Option<Pin<Box<Sleep>>>,
 }
 
@@ -44,8 +41,8 @@ impl Pace {
         Self { reach, sent: 0, asked: false, patience: None }
     }
 
-    /// Whether to ask for a request now. Otherwise the task is woken when it is
-    /// time, if nothing else wakes it before: openraft does, for new entries.
+    /// Whether to poll openraft for a request now. If not, the task is woken by the timer, by a
+    /// reply, or by openraft when there are new entries.
     pub(super) fn poll_turn(&mut self, cx: &mut Context<'_>, is_busy: bool) -> bool {
         if !self.asked || self.reach.end() > self.sent {
             return true;
@@ -54,12 +51,11 @@ impl Pace {
         !is_busy && self.patience.as_mut().is_none_or(|it| it.as_mut().poll(cx).is_ready())
     }
 
-    /// openraft had no request; it will wake the task when it has.
+    /// Records that openraft had no request and has registered the task's waker.
     pub(super) fn asked(&mut self) {
         self.asked = true;
     }
 
-    /// A request is sent.
     pub(super) fn sent(&mut self, request: &AppendEntriesRequest<TypeConfig>) {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         self.sent = last.map_or(0, |id| id.index + 1);
@@ -100,7 +96,7 @@ mod tests {
         assert!(pace.poll_turn(&mut cx, false), "a session begins with a request");
         reach.set(Some(2));
         pace.sent(&request(0..3));
-        assert!(pace.poll_turn(&mut cx, true), "openraft has to be told whom to wake");
+        assert!(pace.poll_turn(&mut cx, true), "openraft must be polled to register the waker");
         pace.asked();
         assert!(!pace.poll_turn(&mut cx, false));
         tokio::time::sleep(PATIENCE * 2).await;
@@ -119,7 +115,7 @@ mod tests {
         assert!(!pace.poll_turn(&mut cx, true));
         reach.set(Some(3));
         assert!(pace.poll_turn(&mut cx, true));
-        // An empty request has sent all that lies before it.
+        // An empty request implies that all earlier entries have been sent.
         pace.sent(&request(4..4));
         pace.asked();
         assert!(!pace.poll_turn(&mut cx, true));

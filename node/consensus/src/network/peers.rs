@@ -1,9 +1,8 @@
-//! Connections to the other nodes, shared by all groups of this one.
+//! Outgoing connections to the other nodes, shared by all groups of this node.
 //!
-//! A connection is made when it is first needed and again whenever it breaks;
-//! each time the address book is asked anew ([`super::link`]). Entries, snapshots, messages and moving
-//! slots have their own, so that neither a large value nor what clients publish ever
-//! stands in a heartbeat's way.
+//! A connection is opened on first use and reopened when it breaks, each time with a new lookup in
+//! the address book ([`super::link`]). Entries, snapshots, Pub/Sub messages and slot migrations
+//! each use their own connection, so that bulk traffic never delays a heartbeat.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,27 +27,24 @@ use crate::tls::BusTls;
 use crate::transport::{AddressBook, Transport};
 use crate::types::RaftId;
 
-/// Bytes in flight on one stream and on one connection.
+/// HTTP/2 flow-control windows of one stream and of one connection, in bytes.
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
-/// What one message may hold. Entries come in pieces, see [`super::pieces`].
+/// Maximum size of a gRPC message. Large entries are split; see [`super::chunking`].
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 30;
-/// Bytes of one frame on a connection: what a large message does not let others
-/// interrupt.
+/// Maximum size of an HTTP/2 frame, which bounds how long one stream blocks the others.
 pub(crate) const FRAME_BYTES: u32 = 256 << 10;
 
-/// Which of the connections to a node a call uses.
+/// A traffic class. Each has its own connection to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
-    /// Votes, heartbeats, and everything small.
+    /// Votes, heartbeats and other small RPCs.
     Prompt,
-    /// Entries.
+    /// Log replication.
     Entries,
-    /// Snapshots.
     Bulk,
-    /// What clients publish.
     Messages,
-    /// Slots that move.
+    /// Slot migration.
     Migration,
 }
 
@@ -56,10 +52,10 @@ impl Lane {
     pub(super) const COUNT: usize = Self::Migration as usize + 1;
 }
 
-/// A call's way to another node, with this node's credentials on it.
+/// A channel to a peer that adds this node's credentials to every call.
 pub(crate) type Way = InterceptedService<Channel, Credentials>;
 
-/// The other nodes, as this one reaches them. Cheap to clone.
+/// Client for calls to the other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers(Arc<Inner>);
 
@@ -77,9 +73,9 @@ struct Inner {
 }
 
 impl Peers {
-    /// Peers reached over `transport` at the addresses in `book`, to which this
-    /// node proves itself with the cluster's `secret`, over connections that `tls` protects.
-    /// `seed` must come from the node's entropy; it seeds the jitter of retries.
+    /// Creates a client that connects over `transport` and `tls` to the addresses in `book`, and
+    /// authenticates with the cluster `secret`. `seed` must come from the node's entropy; it seeds
+    /// the jitter of retries.
     pub fn new<T: Transport>(
         transport: T,
         book: Arc<dyn AddressBook>,
@@ -100,7 +96,7 @@ impl Peers {
         }))
     }
 
-    /// The same peers over connections of their own, for another runtime.
+    /// Returns a client for the same peers with its own connections, for use in another runtime.
     pub(crate) fn apart(&self) -> Self {
         self.with_book(Arc::clone(&self.0.book), false)
     }
@@ -130,7 +126,6 @@ impl Peers {
         self.0.is_tentative
     }
 
-    /// What protects the connections.
     pub fn tls(&self) -> &BusTls {
         &self.0.tls
     }
@@ -170,7 +165,7 @@ impl Peers {
         }
     }
 
-    /// Whether the machine of `target` says that nobody listens there.
+    /// Whether a TCP connection to `target` is refused, which means that no process listens there.
     pub(crate) async fn is_refused(&self, target: RaftId) -> bool {
         let Ok(address) = self.address(target) else { return false };
         let answer = self.0.dialer.probe(&address).await;

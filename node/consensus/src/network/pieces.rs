@@ -1,16 +1,16 @@
-//! Large entries on the wire: announced with the request that they belong to,
-//! and then sent in pieces.
+//! Splits large entries across several gRPC messages. The append request announces the payload
+//! size, and the chunks follow.
 //!
 //! ```text
 //! request   vote, prev, commit; entry 7: 3 MB to follow; entry 8: 5 bytes, here
-//! piece     256 KiB of entry 7
+//! chunk     256 KiB of entry 7
 //! …
-//! piece     the rest of it; the request is complete
+//! chunk     the rest of entry 7, which completes the request
 //! ```
 //!
-//! A message as large as its entry would be encoded and decoded in one go, which
-//! takes both nodes' threads a good part of a second for hundreds of megabytes.
-//! Of pieces, each is made when there is room for it on the connection.
+//! A single message would be encoded and decoded in one step, which blocks both node threads for a
+//! large fraction of a second for hundreds of megabytes. Chunks are produced only as the connection
+//! has room for them.
 
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
@@ -19,11 +19,11 @@ use tonic::Status;
 
 use crate::types::ENTRY_BYTES_MAX;
 
-/// Payloads up to this size travel inside their request.
+/// Payloads up to this size are sent inside their request.
 const WHOLE_BYTES_MAX: usize = 512 << 10;
 const PIECE_BYTES: usize = 256 << 10;
 
-/// The messages that a request is sent as.
+/// Splits a request into the messages to send.
 pub(super) fn of(mut request: wire::AppendRequest) -> impl Stream<Item = wire::AppendRequest> {
     let large = request.entries.iter_mut().filter(|entry| entry.payload.len() > WHOLE_BYTES_MAX);
     let payloads: Vec<_> = large.map(announce).collect();
@@ -45,7 +45,7 @@ fn cut(mut payload: Bytes) -> impl Iterator<Item = wire::AppendRequest> {
     pieces.map(|piece| wire::AppendRequest { piece, ..Default::default() })
 }
 
-/// The requests that were sent as these messages. It ends after an error.
+/// Reassembles requests from received messages. The stream ends after an error.
 pub(crate) fn whole(
     messages: impl Stream<Item = Result<wire::AppendRequest, Status>> + Send + 'static,
 ) -> impl Stream<Item = Result<wire::AppendRequest, Status>> + Send + 'static {
@@ -65,7 +65,7 @@ async fn complete(
     messages: &mut (impl Stream<Item = Result<wire::AppendRequest, Status>> + Unpin),
 ) -> Result<wire::AppendRequest, Status> {
     if !request.piece.is_empty() {
-        return Err(Status::invalid_argument("a piece of nothing"));
+        return Err(Status::invalid_argument("unexpected chunk without a request"));
     }
     for entry in &mut request.entries {
         if entry.kind() == wire::entry::Kind::BatchInPieces {
@@ -82,16 +82,16 @@ async fn gather(
     messages: &mut (impl Stream<Item = Result<wire::AppendRequest, Status>> + Unpin),
 ) -> Result<Bytes, Status> {
     if announced > ENTRY_BYTES_MAX as u64 {
-        return Err(Status::invalid_argument("an entry is impossibly large"));
+        return Err(Status::invalid_argument("the entry exceeds the size limit"));
     }
     let announced = announced as usize;
-    // Memory that is not written to costs nothing yet.
+    // Untouched pages of the allocation use no physical memory.
     let mut payload = Vec::with_capacity(announced);
     while payload.len() < announced {
         let message = messages.next().await;
         let piece = message.ok_or_else(|| Status::aborted("fewer bytes than announced"))??.piece;
         if piece.is_empty() || piece.len() > announced - payload.len() {
-            return Err(Status::invalid_argument("not the piece that was announced"));
+            return Err(Status::invalid_argument("the chunk does not match the announced size"));
         }
         payload.extend_from_slice(&piece);
     }

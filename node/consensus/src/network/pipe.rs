@@ -1,12 +1,10 @@
-//! One long-lived append stream to one follower, with several batches in
-//! flight.
+//! A long-lived, pipelined append stream to one follower.
 //!
-//! openraft sends in *sessions*: it hands over a stream of requests, wants a
-//! stream of replies, and may drop both at any moment, for each heartbeat even.
-//! Opening a gRPC call for every session would cost a round trip each time. So
-//! the call outlives the session: the follower answers in the order of the
-//! requests, one reply for each, and replies to a session that is gone are
-//! counted off and thrown away.
+//! openraft replicates in *sessions*: it passes a stream of requests, expects a stream of replies,
+//! and may drop both at any time, even after every heartbeat. Opening a gRPC call per session would
+//! cost a round trip each time, so the call outlives the session. The follower sends exactly one
+//! reply per request, in order, and replies that belong to an earlier session are not passed to
+//! openraft.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -30,7 +28,7 @@ use crate::lease::{Grant, Lease};
 use crate::timing::Timing;
 use crate::types::{RaftId, TypeConfig};
 
-/// Requests in flight at most.
+/// Maximum number of requests in flight.
 const WINDOW: usize = 64;
 /// Bytes in flight after which no further request is sent. One request may
 /// exceed it by its own size.
@@ -70,7 +68,7 @@ impl AckRecorder {
     }
 }
 
-/// The follower answers the call only once it has seen the first request.
+/// The follower sends the response headers only after it has received the first request.
 enum Replies {
     Opening(BoxFuture<'static, Result<Response<Streaming<wire::AppendReply>>, Status>>),
     Open(Pin<Box<Streaming<wire::AppendReply>>>),
@@ -100,7 +98,7 @@ impl Pipe {
         }
     }
 
-    /// From now on, only replies to requests sent hereafter count.
+    /// Starts a new session. Replies to earlier requests are no longer returned.
     pub(super) fn begin_session(&mut self) {
         self.session += 1;
     }
@@ -109,7 +107,7 @@ impl Pipe {
         self.in_flight.len() < WINDOW && self.in_flight_bytes < WINDOW_BYTES
     }
 
-    /// Whether more is under way than a follower gets that is in step.
+    /// Whether more bytes are in flight than is usual for a follower that is in sync.
     pub(super) fn is_catching_up(&self) -> bool {
         self.in_flight_bytes >= WINDOW_BYTES / 32
     }
@@ -140,14 +138,14 @@ impl Pipe {
         Ok(())
     }
 
-    /// The next reply to this session. May be dropped without losing any.
+    /// Returns the next reply of this session. Cancel safe.
     pub(super) async fn reply(&mut self) -> Result<StreamAppendResult<TypeConfig>, Status> {
         loop {
             let reply = self.next_reply().await?;
             let answered = self
                 .in_flight
                 .pop_front()
-                .ok_or_else(|| Status::internal("a reply that nobody asked for"))?;
+                .ok_or_else(|| Status::internal("received a reply without a request"))?;
             self.in_flight_bytes -= answered.bytes;
             self.acks.record(self.follower, &answered, &reply);
             let result = decode(reply)?;
@@ -155,7 +153,7 @@ impl Pipe {
                 return Ok(result);
             }
             if result.is_err() {
-                // The follower ends the stream after a refusal.
+                // The follower closes the stream after a rejection.
                 return Err(Status::aborted("an earlier append was refused"));
             }
         }

@@ -1,5 +1,4 @@
-//! A snapshot on the wire: a header, then the bytes in pieces, each read and
-//! sent when the receiver has room for it.
+//! Sends a snapshot as a header followed by chunks, which are read as flow control allows.
 
 use std::io;
 
@@ -17,7 +16,8 @@ use crate::world::Offload;
 /// Small enough for many to fit the stream's window.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// `vote`: that of the leader, if it is one who sends it.
+/// Builds the header of a transfer. `vote` is the leader's vote, or `None` if the receiver is
+/// fetching the snapshot.
 pub(crate) fn header(
     route: wire::Route,
     vote: Option<&Vote>,
@@ -37,8 +37,8 @@ pub(crate) fn header(
     })
 }
 
-/// The header, and the image from where it says. If the image cannot be read to its end, the stream
-/// ends early, which the receiver notices.
+/// Streams the header and then the snapshot from `header.offset`. A read error ends the stream
+/// early, which the receiver detects from the size.
 pub(crate) fn chunks(
     header: wire::SnapshotHeader,
     image: Image,
@@ -53,7 +53,7 @@ pub(crate) fn chunks(
             }
             Ok((Ok(_), _)) => None,
             Ok((Err(error), _)) | Err(error) => {
-                tracing::warn!("read a snapshot to send it: {error}");
+                tracing::warn!(%error, "failed to read a snapshot for sending");
                 None
             }
         }

@@ -1,8 +1,8 @@
-//! The key that follows from the cluster's secret.
+//! Derives the TLS key pair from the cluster secret.
 //!
-//! Whoever knows the secret has the private key, and takes the public one for the only proof that counts. So
-//! there is nothing to issue, to hand out, to store or to renew, and no date that a clock could get wrong.
-//! It is shown as it is, without a certificate around it (RFC 7250).
+//! Every node that knows the secret has the same private key and accepts only the matching public
+//! key. There are no certificates to issue, distribute, store or renew, and no validity period that
+//! depends on a clock. The key is presented as a raw public key (RFC 7250).
 
 use std::sync::Arc;
 
@@ -24,24 +24,24 @@ use sha2::Sha256;
 
 use crate::bus::Secret;
 
-/// What the key is for. Another use of the secret has another label.
+/// HKDF label. Any other use of the secret must use a different one.
 const LABEL: &[u8] = b"quoris bus ed25519 1";
-/// Why somebody is refused who has another key.
+/// Error for a peer that presents a different key.
 const WRONG: &str = "the cluster secret is wrong";
-/// What stands before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
+/// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410).
 const KEY_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// What a node proves itself with, and how it checks others, at both ends of a connection.
+/// Mutual TLS configurations for both ends of a connection.
 #[derive(Clone)]
 pub struct BusKeys {
-    /// Towards those that it calls.
+    /// For outgoing connections.
     pub client: Arc<ClientConfig>,
-    /// Towards those that call it.
+    /// For incoming connections.
     pub server: Arc<ServerConfig>,
 }
 
 impl BusKeys {
-    /// Those that all who know the secret share.
+    /// Derives the configurations, which are the same on all nodes with this secret.
     pub(crate) fn of(secret: &Secret) -> Self {
         let provider = Arc::new(provider());
         let key = shared_key(secret);
@@ -56,7 +56,7 @@ impl BusKeys {
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
                 Arc::clone(&key),
             )));
-        // Agreeing on keys again costs a fraction of a millisecond, on another thread.
+        // A full handshake takes only a fraction of a millisecond, on another thread.
         client.resumption = Resumption::disabled();
         client.enable_sni = false;
         let server = ServerConfig::builder_with_provider(provider)
@@ -71,8 +71,8 @@ impl BusKeys {
     }
 }
 
-/// Both ends are ours, so there is nothing to choose but the fastest that is sound.
-#[expect(deprecated, reason = "what resists quantum computers needs much more C")]
+/// Both ends run this code, so only the fastest secure algorithms are offered.
+#[expect(deprecated, reason = "post-quantum key exchange needs a much larger C dependency")]
 fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256],
@@ -95,7 +95,7 @@ fn shared_key(secret: &Secret) -> Arc<CertifiedKey> {
     Arc::new(CertifiedKey::new(vec![public_key], key))
 }
 
-/// Lets those pass who have the one key.
+/// Accepts only peers that hold the key derived from the cluster secret.
 #[derive(Debug)]
 struct Knowing {
     public_key: CertificateDer<'static>,
@@ -138,7 +138,7 @@ impl ServerCertVerifier for Knowing {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("the bus is served by TLS 1.3 only".to_owned()))
+        Err(Error::General("the cluster bus requires TLS 1.3".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -179,7 +179,7 @@ impl ClientCertVerifier for Knowing {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("the bus is served by TLS 1.3 only".to_owned()))
+        Err(Error::General("the cluster bus requires TLS 1.3".to_owned()))
     }
 
     fn verify_tls13_signature(

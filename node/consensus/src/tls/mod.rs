@@ -1,12 +1,13 @@
-//! The bus by TLS: what nodes say to each other cannot be read or changed on the way.
+//! TLS for the cluster bus.
 //!
-//! Both ends prove that they know the cluster's secret ([`keys`]). Who calls decides whether a connection is
-//! encrypted; who is called answers in kind, told by the first byte. So nodes can be changed one after the
-//! other. That does not weaken those who call by TLS: a call without it needs the secret, which they never
-//! say in the open.
+//! Both ends prove that they know the cluster secret ([`keys`]). The connecting node decides
+//! whether to encrypt, and the accepting node detects that from the first byte, so TLS can be
+//! enabled one node at a time. Accepting plaintext does not weaken nodes that connect with TLS: a
+//! plaintext call needs the secret, which they never send unencrypted.
 //!
-//! Agreeing on keys takes a fifth of a millisecond of arithmetic. A thread of its own does it, so that
-//! neither a healed partition nor strangers keep a node from its work. Under simulation there is none.
+//! A handshake takes about 0.2 ms of CPU time. Handshakes run on a dedicated thread, so that
+//! neither reconnects after a network partition nor unauthenticated clients block the node thread.
+//! In simulation they run inline.
 
 mod keys;
 mod wire;
@@ -29,40 +30,40 @@ use self::wire::{Opened, Revocation};
 use crate::bus::Secret;
 use crate::world::Offload;
 
-/// A connection by TLS begins with this byte, and none by HTTP/2 does.
+/// The first byte of a TLS connection. An HTTP/2 preface never starts with it.
 const HANDSHAKE: u8 = 0x16;
-/// Of how many callers that failed the log has said so, at most.
+/// Maximum number of peers for which a handshake failure is remembered as logged.
 const NAMED_MAX: usize = 256;
 
 /// Whether connections between nodes are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encryption {
-    /// This node calls others without; they may call it either way.
+    /// Outgoing connections are plaintext. Incoming ones may use either.
     Off,
-    /// This node calls others by TLS; they may call it either way.
+    /// Outgoing connections use TLS. Incoming ones may use either.
     On,
-    /// Both by TLS only.
+    /// All connections must use TLS.
     Required,
 }
 
-/// How a node's connections to others are protected. Cheap to clone; all clones are the same.
+/// The TLS configuration of a node's cluster bus. Clones share it.
 #[derive(Clone)]
 pub struct BusTls(Arc<Inner>);
 
 struct Inner {
-    /// A node without a secret has nobody to talk to.
+    /// `None` for a node without a cluster secret, which has no peers.
     keys: Option<BusKeys>,
     encryption: RwLock<Encryption>,
     /// The outgoing connections, which are closed when `encryption` changes.
     outgoing: Mutex<Vec<Weak<Revocation>>>,
     offload: Offload,
     thread: OnceLock<Option<Thread>>,
-    /// Whom the log has named as somebody with whom this node could not agree.
+    /// Peers whose handshake failure has been logged.
     named: Mutex<BTreeSet<String>>,
 }
 
 impl BusTls {
-    /// For a node that shares `secret` with others.
+    /// Derives the keys from the cluster `secret`.
     pub fn new(secret: Option<&Secret>, encryption: Encryption, offload: Offload) -> Self {
         Self(Arc::new(Inner {
             keys: secret.map(BusKeys::of),
@@ -74,7 +75,8 @@ impl BusTls {
         }))
     }
 
-    /// Has the node call others anew, that way.
+    /// Changes the mode. A change closes all outgoing connections, so that they reconnect in the
+    /// new mode.
     pub fn set(&self, encryption: Encryption) {
         let mut current = self.0.encryption.write().expect("no panic while held");
         if *current != encryption {
@@ -89,10 +91,11 @@ impl BusTls {
         *self.0.encryption.read().expect("no panic while held")
     }
 
-    /// Makes what was connected into a way to the node at `address`.
+    /// Performs the client handshake on `stream`, if encryption is enabled. `address` is used for
+    /// logging.
     pub(crate) async fn call<S: Stream>(&self, stream: S, address: &str) -> io::Result<Wire<S>> {
         let called = self.try_call(stream).await;
-        self.note(address, called.as_ref().err(), "call a node by TLS");
+        self.note(address, called.as_ref().err(), "connect with TLS");
         called
     }
 
@@ -109,7 +112,8 @@ impl BusTls {
             None => Wire::plain(opened),
             Some(keys) => {
                 let connector = TlsConnector::from(Arc::clone(&keys.client));
-                // Whoever has the key is a node of the cluster; each call says which one it is for.
+                // The name is not checked: the key proves cluster membership, and each call names
+                // its target.
                 let name = ServerName::try_from("node").expect("it is a name");
                 Wire::encrypted(self.aside(connector.connect(name, opened)).await?.into())
             }
@@ -117,15 +121,16 @@ impl BusTls {
         Ok(wire.revocable(revocation))
     }
 
-    /// Answers a caller in kind; nothing if it cannot prove itself. The accept loop sets the timeout.
+    /// Accepts a TLS or plaintext connection. Returns `None` if it is rejected. The accept loop
+    /// enforces the timeout.
     pub(crate) async fn answer<S: Stream>(&self, stream: S, from: IpAddr) -> Option<Wire<S>> {
         let answered = self.try_answer(stream).await;
-        self.note(&from.to_string(), answered.as_ref().err(), "answer a node");
+        self.note(&from.to_string(), answered.as_ref().err(), "accept");
         answered.ok()
     }
 
-    /// Has the log say once that this node cannot agree with another, until it can. Connections that
-    /// only break are no news.
+    /// Logs a handshake failure once per peer, until a handshake with it succeeds. Broken
+    /// connections are not logged.
     fn note(&self, peer: &str, error: Option<&io::Error>, doing: &str) {
         let mut named = self.0.named.lock().expect("no panic while held");
         match error {
@@ -134,10 +139,7 @@ impl BusTls {
             }
             Some(error) if error.kind() == io::ErrorKind::InvalidData => {
                 if named.len() < NAMED_MAX && named.insert(peer.to_owned()) {
-                    tracing::warn!(
-                        "{doing}: {peer}: {error}; unless one of the two is just joining, \
-                         cluster-secret-file and tls-cluster have to fit"
-                    );
+                    tracing::warn!(peer, operation = doing, %error, "cluster bus handshake failed; unless one of the nodes is joining, check that cluster-secret-file and tls-cluster match");
                 }
             }
             Some(_) => {}
@@ -149,7 +151,7 @@ impl BusTls {
         let opened = Opened::new(stream, Some(first));
         if first != HANDSHAKE {
             let is_refused = self.encryption() == Encryption::Required;
-            let refused = "it does not come by TLS";
+            let refused = "the peer did not use TLS";
             let refused = || io::Error::new(io::ErrorKind::InvalidData, refused);
             return if is_refused { Err(refused()) } else { Ok(Wire::plain(opened)) };
         }
@@ -159,7 +161,7 @@ impl BusTls {
         Ok(Wire::encrypted(self.aside(acceptor.accept(opened)).await?.into()))
     }
 
-    /// Runs what takes arithmetic on the thread for it.
+    /// Runs a handshake on the handshake thread, which is started on first use.
     async fn aside<T: Send + 'static>(
         &self,
         work: impl Future<Output = io::Result<T>> + Send + 'static,
@@ -167,12 +169,12 @@ impl BusTls {
         let thread = self.0.thread.get_or_init(|| match self.0.offload {
             Offload::Inline => None,
             Offload::Threads => Thread::start()
-                .inspect_err(|error| tracing::error!("start the thread for handshakes: {error}"))
+                .inspect_err(|error| tracing::error!(%error, "failed to start the handshake thread"))
                 .ok(),
         });
         match thread {
             Some(thread) => {
-                // It ends when nobody waits for it any more.
+                // Dropping the `JoinSet` aborts the handshake.
                 let mut working = JoinSet::new();
                 working.spawn_on(work, &thread.runtime);
                 working.join_next().await.expect("there is one")?
@@ -182,19 +184,19 @@ impl BusTls {
     }
 }
 
-/// What connections are made of.
+/// A byte stream that can carry a cluster bus connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
-/// Ends when this is dropped.
+/// A thread with its own runtime, which stops when this is dropped.
 struct Thread {
     runtime: Handle,
     _running: oneshot::Sender<()>,
 }
 
 impl Thread {
-    #[expect(clippy::disallowed_methods, reason = "this thread's home")]
+    #[expect(clippy::disallowed_methods, reason = "the handshake thread is spawned here")]
     fn start() -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let handle = runtime.handle().clone();

@@ -12,7 +12,7 @@ use tokio_rustls::TlsStream;
 
 use super::Stream;
 
-/// Closes an outgoing connection from outside.
+/// Lets another task close an outgoing connection.
 #[derive(Default)]
 pub(super) struct Revocation {
     is_revoked: AtomicBool,
@@ -26,7 +26,7 @@ impl Revocation {
     }
 }
 
-/// A stream of bytes whose reads fail once it is revoked.
+/// A plaintext or TLS stream whose reads fail once it is revoked.
 pub(crate) struct Wire<S> {
     kind: Kind<S>,
     revocation: Option<Arc<Revocation>>,
@@ -55,7 +55,7 @@ impl<S: Stream> Wire<S> {
     }
 }
 
-/// Calls a method of whichever stream it is.
+/// Delegates a method call to the underlying stream.
 macro_rules! on {
     ($wire:expr, $method:ident $(, $argument:expr)*) => {
         match &mut $wire.get_mut().kind {
@@ -114,7 +114,7 @@ impl<S: Stream> AsyncWrite for Wire<S> {
     }
 }
 
-/// A stream whose first byte may have been looked at.
+/// A stream that replays its first byte, if that was consumed to detect TLS.
 pub(super) struct Opened<S> {
     first: Option<u8>,
     stream: S,

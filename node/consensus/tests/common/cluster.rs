@@ -1,4 +1,4 @@
-//! Several nodes as one group.
+//! A Raft group of several test nodes.
 
 #![allow(dead_code, reason = "each test file uses its own part")]
 
@@ -17,7 +17,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// `size` nodes, numbered from 1, as one group with a leader.
+    /// Starts `size` nodes, numbered from 1, and waits for a leader.
     pub async fn start(size: u64, setup: Setup) -> Self {
         let book = Book::default();
         let homes = (1..=size).map(|id| (id, Home::new(id, &book, &setup))).collect();
@@ -47,7 +47,7 @@ impl Cluster {
             let mut watched = node.group.watch();
             Box::pin(async move {
                 let ready = |standing: &Standing| standing.is_ready && standing.fault.is_none();
-                // A node that stops never leads.
+                // A stopped node never becomes the leader.
                 if watched.wait_for(ready).await.is_err() {
                     std::future::pending::<()>().await;
                 }
@@ -65,7 +65,7 @@ impl Cluster {
             match self.leader().await.propose(payload.clone()).await {
                 Ok(position) => return position,
                 Err(Outcome::NotAppended { .. }) => tokio::task::yield_now().await,
-                Err(Outcome::Unknown) => panic!("nothing was killed under this write"),
+                Err(Outcome::Unknown) => panic!("unexpected unknown outcome: no node was killed during this write"),
             }
         }
     }

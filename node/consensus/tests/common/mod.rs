@@ -1,5 +1,5 @@
-//! Nodes in one process that talk over loopback and keep their data on
-//! simulated disks, so that a test can pull the plug.
+//! Test harness: in-process nodes that communicate over loopback and store their data on simulated
+//! disks, so that tests can simulate power failures.
 
 #![allow(dead_code, reason = "each test file uses its own part")]
 
@@ -29,10 +29,10 @@ use tokio::task::LocalSet;
 pub const CLUSTER: &str = "c1";
 pub const SECRET: &str = "correct-horse";
 
-/// Far longer than anything here takes.
+/// Upper bound for any wait in these tests.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Runs a test as a node runs: everything on one thread.
+/// Runs a test on a single thread, as a node runs.
 pub fn run(test: impl Future<Output = ()> + 'static) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().unwrap();
@@ -41,17 +41,17 @@ pub fn run(test: impl Future<Output = ()> + 'static) {
     });
 }
 
-/// Waits for an event, not for a while.
+/// Waits until the watched value satisfies `is_true`. Panics after [`TIMEOUT`].
 pub async fn until<T>(
     watched: &mut watch::Receiver<T>,
     what: &str,
     is_true: impl FnMut(&T) -> bool,
 ) {
     let waited = tokio::time::timeout(PATIENCE, watched.wait_for(is_true)).await;
-    waited.unwrap_or_else(|_| panic!("waited in vain until {what}")).expect("the sender lives");
+    waited.unwrap_or_else(|_| panic!("timed out waiting until {what}")).expect("the sender lives");
 }
 
-/// Remembers every batch, in order.
+/// A state machine that records every batch in order.
 #[derive(Default)]
 pub struct Ledger {
     pub entries: Vec<Bytes>,
@@ -59,7 +59,7 @@ pub struct Ledger {
     pub restored: u32,
     waiting: Waiting,
     pub length: watch::Sender<usize>,
-    /// Called when a leader's no-op, or a membership, is being applied.
+    /// Called when a no-op or membership entry is applied.
     pub on_skip: Option<Box<dyn FnMut(LogPosition)>>,
 }
 
@@ -72,7 +72,7 @@ impl Machine for Ledger {
 
     fn apply(&mut self, entry: Committed<'_>) {
         assert!(self.applied < Some(entry.position), "applied twice");
-        assert_eq!(entry.stamp, stamp_of(entry.payload), "the stamp came through");
+        assert_eq!(entry.stamp, stamp_of(entry.payload), "the stamp is unchanged");
         self.applied = Some(entry.position);
         self.entries.push(entry.payload.clone());
         let waiter = entry.tag.and_then(|tag| self.waiting.borrow_mut().remove(&tag));
@@ -110,7 +110,7 @@ impl Machine for Ledger {
         loaded: Box<dyn Load>,
     ) -> anyhow::Result<()> {
         let loaded: Box<dyn std::any::Any> = loaded;
-        let loaded = loaded.downcast::<Whole>().expect("it is one of this machine's");
+        let loaded = loaded.downcast::<Whole>().expect("the loader was created by this machine");
         let mut bytes = &loaded.0[..];
         self.entries.clear();
         while let Some((head, rest)) = bytes.split_first_chunk::<4>() {
@@ -168,7 +168,7 @@ impl Admin for Echo {
     }
 }
 
-/// How the nodes of a test differ from the usual.
+/// Configuration of the test nodes.
 #[derive(Clone)]
 pub struct Setup {
     pub secret: Option<Secret>,
@@ -176,11 +176,11 @@ pub struct Setup {
     pub timing: Timing,
     pub log: Kind,
     pub snapshot_log_bytes: u64,
-    /// Bytes of log that stay behind a snapshot.
+    /// Bytes of log retained after a snapshot.
     pub kept: u64,
     pub cache_bytes: usize,
     pub pulse: bool,
-    /// On a real disk, with the threads that production has.
+    /// Use a real disk and the same threads as production.
     pub real: bool,
     pub archive: Option<ArchiveOptions>,
 }
@@ -221,7 +221,7 @@ impl Clock for TestClock {
     }
 }
 
-/// What a node is while it runs.
+/// A running node.
 pub struct Node {
     pub id: RaftId,
     pub group: GroupHandle,
@@ -235,7 +235,7 @@ pub struct Node {
     stop: oneshot::Sender<()>,
 }
 
-/// What stays of a node when it does not run.
+/// The configuration and disk of a node, which persist across restarts.
 #[derive(Clone)]
 pub struct Home {
     pub id: RaftId,
@@ -260,7 +260,7 @@ impl Home {
         self.start_over(&Tcp, listener, ledger).await
     }
 
-    /// The same over another network.
+    /// Starts the node on the given transport.
     pub async fn start_over<T: Transport>(
         &self,
         transport: &T,
@@ -303,7 +303,7 @@ impl Home {
         }
     }
 
-    /// At the address it had, if that is free.
+    /// Binds the node's previous address if it is free, and a new one otherwise.
     async fn bind(&self) -> TcpListener {
         let old = self.book.0.lock().unwrap().get(&self.id).copied();
         let address = old.unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
@@ -383,7 +383,7 @@ impl Home {
 }
 
 impl Node {
-    /// Proposes and waits for what becomes of it.
+    /// Proposes `payload` and waits for the outcome.
     pub async fn propose(&self, payload: impl Into<Bytes>) -> Result<LogPosition, Outcome> {
         let payload = payload.into();
         let tag = self.next_tag.replace(self.next_tag.get() + 1);
@@ -405,7 +405,7 @@ impl Node {
         until(&mut watched, &format!("node {} has {entries}", self.id), |n| *n >= entries).await;
     }
 
-    /// Stops without a goodbye; what was not synced may be lost.
+    /// Simulates a power failure. Unsynced data may be lost.
     pub async fn kill(self, home: &Home) {
         drop(self.stop);
         self.bus.abort();

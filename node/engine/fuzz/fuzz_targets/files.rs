@@ -1,6 +1,6 @@
-//! Whatever stands in an RDB file, taking it in ends, in one piece and in many alike, and what was
-//! taken in can be written and read again. The first byte of the input chooses who wrote it; the end
-//! and no checksum are put behind.
+//! Fuzzes the RDB loader. Loading any input must terminate with the same result whether it arrives
+//! whole or in chunks, and a successful load must survive a snapshot round trip. The first input
+//! byte selects the file header; an EOF opcode and a zero checksum are appended.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -23,6 +23,6 @@ fuzz_target!(|input: &[u8]| {
     let in_pieces = take_in(&file, 1 + input.len() % 9);
     assert_eq!(whole.as_ref().err(), in_pieces.as_ref().err());
     let Ok(mut engine) = whole else { return };
-    let again = Engine::restore(&engine.snapshot()).expect("what was taken in can be written");
+    let again = Engine::restore(&engine.snapshot()).expect("a loaded file survives a snapshot round trip");
     assert_eq!(again.content_digest(), engine.content_digest());
 });

@@ -1,4 +1,4 @@
-//! All commands that there are, each with a number: an index into the bits of a selector.
+//! Numbers every command and subcommand. The number is an index into a selector's bitmap.
 
 use alloc::borrow::ToOwned as _;
 use alloc::format;
@@ -8,12 +8,11 @@ use alloc::vec::Vec;
 use crate::command::{Args, Command, CommandTable, Run};
 use crate::spec::{Categories, Flags};
 
-/// A command or subcommand that can run.
+/// An executable command or subcommand.
 #[derive(Clone, Copy)]
 pub struct Listed {
-    /// The command that it is a subcommand of.
+    /// The parent command, for a subcommand.
     pub container: Option<&'static Command>,
-    /// Its declaration.
     pub command: &'static Command,
 }
 
@@ -27,33 +26,33 @@ impl Listed {
         }
     }
 
-    /// Whether it is in a category. A subcommand is wherever its container is.
+    /// Returns whether the command, or its container, is in `category`.
     pub(super) fn is_in(&self, category: Categories) -> bool {
         let has = |command: &Command| command.categories().has(category);
         has(self.command) || self.container.is_some_and(has)
     }
 }
 
-/// Which numbers a name in the table leads to.
+/// The catalog numbers assigned to a top-level command.
 #[derive(Clone, Copy)]
 enum Place {
     One(u16),
-    /// The subcommands are numbered from here in the order of their declaration.
+    /// The subcommands are numbered from here, in declaration order.
     Each(u16),
-    /// The same, and the container itself has the number before.
+    /// Like `Subcommands`, but the container is also executable and has the preceding number.
     Both(u16),
 }
 
-/// All commands, numbered.
+/// All commands and subcommands, numbered for ACL checks.
 pub struct Catalogue {
     table: CommandTable,
-    /// By the command's number in the table.
+    /// Indexed by command ID.
     places: Vec<Place>,
     listed: Vec<Listed>,
 }
 
 impl Catalogue {
-    /// A catalogue of commands, each with whether it runs without a subcommand although it has some.
+    /// Builds a catalog. The flag marks containers that can also run without a subcommand.
     pub fn new(commands: impl IntoIterator<Item = (&'static Command, bool)>) -> Self {
         let commands: Vec<(&'static Command, bool)> = commands.into_iter().collect();
         let table = CommandTable::of(commands.iter().map(|(command, _)| *command));
@@ -76,29 +75,28 @@ impl Catalogue {
         Catalogue { table, places, listed }
     }
 
-    /// The commands by name, containers among them.
+    /// Returns the lookup table of top-level commands.
     #[inline]
     pub fn table(&self) -> &CommandTable {
         &self.table
     }
 
-    /// How many can run.
+    /// Returns the number of executable commands and subcommands.
     pub fn len(&self) -> usize {
         self.listed.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.listed.is_empty()
     }
 
-    /// Those that can run, by number.
+    /// Returns the executable commands and subcommands, indexed by number.
     pub fn listed(&self) -> &[Listed] {
         &self.listed
     }
 
-    /// The number of the command that a request names, however many words it has; and whether its
-    /// first word is enough to know.
+    /// Returns the number of the requested command, without checking the arity, and whether
+    /// argument 0 alone determines it.
     #[inline]
     pub fn find(&self, args: &Args<'_>) -> Option<(u16, bool)> {
         let (id, command) = self.table.find(&args[0])?;
@@ -114,7 +112,7 @@ impl Catalogue {
         }
     }
 
-    /// The number of a command that has no subcommands, internal ones among them.
+    /// Returns the number of a command without subcommands. Internal commands are included.
     pub fn number_of(&self, name: &[u8]) -> Option<u16> {
         let (id, _) = self.table.find(name)?;
         match self.places[id.0 as usize] {
@@ -123,7 +121,7 @@ impl Catalogue {
         }
     }
 
-    /// What a rule names: `get`, `config` with all that it has, or `config|get`.
+    /// Resolves the name in a rule: `get`, `config` (with all subcommands) or `config|get`.
     pub(super) fn named(&self, name: &str) -> Option<Named> {
         let mut words = name.splitn(2, '|');
         let (id, command) = self.table.find(words.next()?.as_bytes())?;
@@ -146,9 +144,8 @@ impl Catalogue {
     }
 }
 
-/// What a rule names.
+/// The commands that a rule refers to.
 pub(super) struct Named {
     pub(super) numbers: core::ops::Range<u16>,
-    /// It has subcommands.
     pub(super) has_parts: bool,
 }

@@ -1,4 +1,4 @@
-//! What a request has no right to, and how that is said.
+//! ACL denials and their error messages.
 
 use alloc::borrow::ToOwned as _;
 use alloc::format;
@@ -7,19 +7,19 @@ use alloc::string::String;
 use super::Listed;
 use crate::command::Args;
 
-/// What a request has no right to. Of several selectors that deny it, the last of these is reported.
+/// The part of a request that is not permitted. If all selectors deny a request, the greatest value
+/// is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
-    /// The command.
     Command,
-    /// The key that is this word.
+    /// The key at this argument index.
     Key(usize),
-    /// The channel that is this word.
+    /// The channel at this argument index.
     Channel(usize),
 }
 
 impl Denial {
-    /// What the user itself is told, which is not everything.
+    /// Formats the message for the denied client, which omits key and channel names.
     pub fn explain(self, user: &[u8], command: &Listed) -> String {
         match self {
             Self::Command => format!(
@@ -32,7 +32,7 @@ impl Denial {
         }
     }
 
-    /// What an operator is told who asks about a user.
+    /// Formats the message for an administrator, which includes the key or channel name.
     pub fn explain_in_full(self, user: &[u8], command: &Listed, args: &Args<'_>) -> String {
         let (at, what) = match self {
             Self::Command => return self.explain(user, command),

@@ -1,25 +1,23 @@
-//! What can be wrong with a rule, in Redis's words.
+//! Errors in ACL rules, with Redis's messages.
 
 use core::fmt;
 
-/// Why a rule is refused.
+/// Why an ACL rule was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
     /// There is no such command or category.
     Unknown,
-    /// It is no rule.
     Syntax,
-    /// A pattern of keys where all are allowed.
+    /// A key pattern was added after `allkeys`.
     AllKeys,
-    /// A pattern of channels where all are allowed.
+    /// A channel pattern was added after `allchannels`.
     AllChannels,
-    /// A password to be taken away that is not there.
+    /// The password to remove does not exist.
     NoSuchPassword,
-    /// A digest of a password that is none.
+    /// The password hash is malformed.
     NotADigest,
-    /// Something behind a subcommand.
+    /// A first-argument rule was given for a subcommand.
     BehindSubcommand,
-    /// A role that nobody has made.
     NoSuchRole,
 }
 

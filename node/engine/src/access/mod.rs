@@ -1,18 +1,20 @@
-//! Who may do what: rules, and the check of a request against them.
+//! Access control lists: parses ACL rules and checks requests against them.
 //!
 //! ```text
-//! rules       +@read -keys ~app:* %R~shared:* &news:* (+get ~other:*)       as an operator writes them
-//! Rights      selectors: the root, and one for each pair of parentheses
-//! Selector    a bit for every command, patterns of keys, patterns of channels
+//! rules        +@read -keys ~app:* %R~shared:* &news:* (+get ~other:*)
+//! Permissions  the root selector, plus one selector per pair of parentheses
+//! Selector     one bit per command, key patterns, channel patterns
 //! ```
 //!
-//! A request is allowed if one selector allows all of it. That takes one bit; keys and channels are
-//! only looked at where a selector does not allow all of them. What a command is about, and which of
-//! its words are keys, read or written, and channels, is said in its declaration and nowhere else.
+//! A request is allowed if a single selector allows all of it. The command check tests one bit.
+//! Keys and channels are examined only if the selector restricts them. A command's declaration is
+//! the only source of its categories, its key and channel arguments, and whether it reads or writes
+//! each key.
 //!
-//! Nothing here knows users, passwords or connections. The node checks what its clients ask for, and
-//! the engine what a script calls in an entry: with the rights that the leader has put into the entry,
-//! spelled out command by command, so that every replica decides the same.
+//! This module has no notion of users, passwords or connections. The node checks client requests.
+//! The engine checks the commands that a script calls inside a log entry, using the permissions
+//! that the leader put in the entry. These list every command by name, so all replicas reach the
+//! same decision.
 //!
 //! Source: <https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/>.
 
@@ -32,7 +34,7 @@ pub use patterns::Wording;
 pub use rights::Rights;
 pub use selector::Selector;
 
-/// Whether a text can be a part of a rule, or a name: blanks separate these.
+/// Returns whether `text` contains whitespace or NUL, which rules and names must not contain.
 pub fn has_blanks(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }

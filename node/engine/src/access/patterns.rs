@@ -1,4 +1,4 @@
-//! Patterns of keys and channels. Most of them end with their only star, which is no search.
+//! Key and channel patterns, with fast paths for literals and prefixes.
 
 use alloc::vec::Vec;
 
@@ -14,9 +14,9 @@ pub(super) struct Pattern {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
-    /// It means itself.
+    /// No wildcards.
     Literal,
-    /// Anything that begins with what stands before the star.
+    /// A literal followed by a single trailing `*`.
     Prefix,
     Glob,
 }
@@ -36,7 +36,7 @@ impl Pattern {
     pub(super) fn fits(&self, text: &[u8]) -> bool {
         match self.shape {
             Shape::Literal => self.text == text,
-            // Most differ in the first byte, which is seen sooner than `memcmp` is called.
+            // Most mismatches are in the first byte, so a loop beats calling `memcmp`.
             Shape::Prefix => {
                 let prefix = &self.text[..self.text.len() - 1];
                 prefix.len() <= text.len() && prefix.iter().zip(text).all(|(a, b)| a == b)
@@ -46,7 +46,7 @@ impl Pattern {
     }
 }
 
-/// What may be done with keys.
+/// Read and write permission on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Access {
     pub(super) reads: bool,
@@ -54,27 +54,25 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// Everything.
     pub(super) const FULL: Access = Access { reads: true, writes: true };
 
-    /// What a command does with a key.
+    /// Returns the permissions that a command's key access requires.
     #[inline]
     pub(super) const fn of(access: KeyAccess) -> Access {
         Access { reads: access.reads(), writes: access.writes() }
     }
 
-    /// Whether all of `wanted` is in it.
     #[inline]
     pub(super) const fn includes(self, wanted: Access) -> bool {
         (self.reads || !wanted.reads) && (self.writes || !wanted.writes)
     }
 
-    /// Both together.
+    /// Returns the union.
     pub(super) const fn or(self, other: Access) -> Access {
         Access { reads: self.reads || other.reads, writes: self.writes || other.writes }
     }
 
-    /// Reads `%RW~` up to the tilde; what follows is the pattern.
+    /// Parses a `%RW~pattern` rule into its permissions and its pattern.
     pub(super) fn parse(rule: &[u8]) -> Option<(Access, &[u8])> {
         // As in Redis, a rule that ends before the tilde has the empty pattern.
         let tilde = rule.iter().position(|byte| *byte == b'~').unwrap_or(rule.len());
@@ -93,7 +91,7 @@ impl Access {
         (access.reads || access.writes).then_some((access, pattern))
     }
 
-    /// What stands before a pattern, as Redis shows it.
+    /// Returns the rule prefix as Redis displays it.
     const fn sign(self) -> &'static str {
         match (self.reads, self.writes) {
             (true, false) => "%R~",
@@ -103,7 +101,7 @@ impl Access {
     }
 }
 
-/// A pattern of keys, and what may be done with them.
+/// A key pattern and the access that it grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyPattern {
     pub(super) pattern: Pattern,
@@ -111,8 +109,8 @@ pub(super) struct KeyPattern {
 }
 
 impl KeyPattern {
-    /// The rule that it was made by. `~*` would be another rule, which makes all patterns pointless, so
-    /// that what is to be read again says the same of this pattern in another way.
+    /// Formats the pattern as a rule. `~*` parses as `allkeys`, which discards other patterns, so
+    /// [`RuleFormat::Exact`] writes a full-access `*` as `%RW~*`.
     pub(super) fn rule(&self, wording: Wording) -> Vec<u8> {
         let is_like_another = self.access == Access::FULL && self.pattern.text == b"*";
         let sign =
@@ -121,12 +119,12 @@ impl KeyPattern {
     }
 }
 
-/// For whom rules are put into words.
+/// How rules are formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wording {
-    /// For people, as Redis shows them.
+    /// As Redis displays them.
     Shown,
-    /// To be read again.
+    /// So that parsing them yields the same permissions.
     Exact,
 }
 

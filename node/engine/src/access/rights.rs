@@ -1,4 +1,4 @@
-//! All rights of a user.
+//! The permissions of an ACL user.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use super::{Denial, Mistake, Wording};
 use crate::command::{Args, Command};
 use crate::error::Result;
 
-/// What a user may do: whatever one of the selectors allows.
+/// A user's permissions: the union of a root selector and any additional selectors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rights {
     root: Selector,
@@ -19,17 +19,16 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// None, or only to all channels.
+    /// Creates permissions for no commands and no keys, and for all channels or none.
     pub fn new(all_channels: bool) -> Self {
         Rights { root: Selector::new(all_channels), others: Vec::new() }
     }
 
-    /// What the root allows.
     pub fn root(&self) -> &Selector {
         &self.root
     }
 
-    /// The other selectors.
+    /// Returns the selectors other than the root.
     pub fn others(&self) -> &[Selector] {
         &self.others
     }
@@ -43,10 +42,10 @@ impl Rights {
         self.selectors().any(Selector::is_unlimited)
     }
 
-    /// Changes the rights by one rule. `all_channels`: what a new selector begins with.
+    /// Applies one ACL rule. `all_channels` is the initial channel permission of a new selector.
     ///
     /// # Errors
-    /// What is wrong with the rule; nothing has changed then.
+    /// Returns why the rule is invalid. The permissions are unchanged in that case.
     pub fn apply(
         &mut self,
         rule: &[u8],
@@ -60,7 +59,7 @@ impl Rights {
         let [b'(', rules @ .., b')'] = rule else { return self.root.apply(rule, catalogue) };
         let mut selector = Selector::new(all_channels);
         let (mut spans, mut words) = (Vec::new(), Vec::new());
-        // As in Redis, quotes that do not match leave nothing.
+        // As in Redis, unbalanced quotes yield an empty selector.
         if split_words(rules, &mut spans, &mut words).is_err() {
             spans.clear();
         }
@@ -71,12 +70,12 @@ impl Rights {
         Ok(())
     }
 
-    /// Allows what `others` allow as well.
+    /// Adds all selectors of `others`.
     pub fn extend(&mut self, others: &Rights) {
         self.others.extend(others.selectors().cloned());
     }
 
-    /// Takes a command away from every selector, if there is one of this name.
+    /// Removes a command from every selector. Unknown names are ignored.
     pub fn forbid(&mut self, command: &str, catalogue: &Catalogue) {
         let rule = [b"-", command.as_bytes()].concat();
         for selector in core::iter::once(&mut self.root).chain(&mut self.others) {
@@ -84,7 +83,7 @@ impl Rights {
         }
     }
 
-    /// The rules that make these rights out of none.
+    /// Formats the rules that recreate these permissions.
     pub fn describe(&self, wording: Wording) -> Vec<u8> {
         let mut text = self.root.describe(wording);
         for selector in &self.others {
@@ -95,10 +94,10 @@ impl Rights {
         text
     }
 
-    /// Checks a request for a command with this number in the catalogue.
+    /// Checks a request. `number` is the command's number in the catalog.
     ///
     /// # Errors
-    /// What it has no right to.
+    /// Returns the command, key or channel that is denied.
     #[inline]
     pub fn check(&self, (number, command): (u16, &Command), args: &Args<'_>) -> Result<(), Denial> {
         let Err(mut denial) = self.root.check((number, command), args) else { return Ok(()) };
@@ -109,10 +108,10 @@ impl Rights {
         Err(denial)
     }
 
-    /// Refuses options that read keys which the request does not name, if not all keys may be read.
+    /// Checks options that read undeclared keys, which require read access to all keys.
     ///
     /// # Errors
-    /// That `SORT` may not look them up.
+    /// Returns Redis's error for a denied `BY` or `GET` option of `SORT`.
     pub fn refuse_option(&self, (number, command): (u16, &Command), args: &Args<'_>) -> Result {
         let Some(error) = crate::commands::reads_by_pattern(command, args) else { return Ok(()) };
         let may = |selector: &Selector| {
@@ -126,13 +125,13 @@ impl Rights {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))
     }
 
-    /// One text for each selector, with every command by its name.
+    /// Serializes each selector for a log entry, naming commands instead of categories.
     pub fn spell_out(&self, catalogue: &Catalogue) -> Vec<Vec<u8>> {
         self.selectors().map(|selector| selector.spell_out(catalogue)).collect()
     }
 
-    /// Reads what [`spell_out`](Self::spell_out) has written. Commands that are not known here cannot
-    /// be called here.
+    /// Parses the output of [`encode`](Self::encode). Rules for commands that this release lacks
+    /// are ignored.
     pub fn read<'a>(texts: impl Iterator<Item = &'a [u8]>, catalogue: &Catalogue) -> Self {
         let read = |text: &[u8]| {
             let mut selector = Selector::new(false);

@@ -1,4 +1,4 @@
-//! One set of rights: commands, and the keys and channels that they may be used on.
+//! ACL selectors: a set of commands, and the keys and channels they may be used on.
 
 use alloc::borrow::ToOwned as _;
 use alloc::format;
@@ -20,20 +20,19 @@ const BITS: usize = u64::BITS as usize;
 const ABSENT: &str = "@array arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
                       arlastitems arlen armget armset arnext arop arring arscan arseek arset";
 
-/// One set of rights.
+/// Permissions that are evaluated together: commands, key patterns and channel patterns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a right by itself")]
+#[expect(clippy::struct_excessive_bools, reason = "independent permissions")]
 pub struct Selector {
-    /// A bit for every command, by its number in the catalogue.
+    /// One bit per command, indexed by catalog number.
     commands: Vec<u64>,
-    /// All of them are set.
+    /// Every bit in `commands` is set.
     all_commands: bool,
-    /// The rules began with all commands and not with none, so that those of later releases are among
-    /// them.
+    /// The rules start from `+@all`, so they also allow commands added in later releases.
     begins_with_all: bool,
-    /// What has been added and taken away since, in order: `+get`, `-@write`.
+    /// The command rules applied since then, in order: `+get`, `-@write`.
     rules: Vec<String>,
-    /// Commands that are allowed if this word follows.
+    /// Commands that are allowed only with this first argument.
     first_words: Vec<(u16, String)>,
     all_keys: bool,
     keys: Vec<KeyPattern>,
@@ -62,10 +61,10 @@ impl Selector {
         self.all_commands && self.all_keys && self.all_channels
     }
 
-    /// Changes it by one rule.
+    /// Applies one ACL rule.
     ///
     /// # Errors
-    /// What is wrong with the rule; nothing has changed then.
+    /// Returns why the rule is invalid. The selector is unchanged in that case.
     pub fn apply(&mut self, rule: &[u8], catalogue: &Catalogue) -> Result<(), Mistake> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         if is("allkeys") || is("~*") {
@@ -135,7 +134,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Adds commands or takes them away: by `@category`, by name, or by name and first word.
+    /// Allows or denies commands by `@category`, by name, or by name and first argument.
     fn change(&mut self, allow: bool, name: &str, catalogue: &Catalogue) -> Result<(), Mistake> {
         if ABSENT.split(' ').any(|absent| absent == name) {
             // Only recorded, below.
@@ -181,7 +180,7 @@ impl Selector {
         self.first_words.retain(|(command, _)| *command != number);
     }
 
-    /// Remembers a rule. Those that it makes pointless are forgotten: about the same, or a part of it.
+    /// Records a rule and drops earlier rules for the same name or its subcommands.
     fn note(&mut self, allow: bool, name: &str) {
         self.rules.retain(|rule| {
             let rest = rule[1..].strip_prefix(name);
@@ -190,10 +189,10 @@ impl Selector {
         self.rules.push(format!("{}{name}", if allow { '+' } else { '-' }));
     }
 
-    /// Checks a request for a command with this number.
+    /// Checks a request. `number` is the command's number in the catalog.
     ///
     /// # Errors
-    /// What it has no right to.
+    /// Returns the command, key or channel that is denied.
     #[inline]
     pub(super) fn check(
         &self,
@@ -240,8 +239,8 @@ impl Selector {
         self.all_keys || self.keys.iter().any(is_all)
     }
 
-    /// Whether a channel may be used. Whoever subscribes to a pattern needs the right to that very
-    /// pattern.
+    /// Returns whether a channel may be used. A pattern subscription must equal an allowed pattern
+    /// literally.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let fits = |known: &Pattern| {
             if is_pattern { known.text == channel } else { known.fits(channel) }
@@ -249,7 +248,7 @@ impl Selector {
         self.all_channels || self.channels.iter().any(fits)
     }
 
-    /// Its commands as rules: `-@all +get`.
+    /// Formats the command rules: `-@all +get`.
     pub fn commands(&self) -> String {
         let mut text = String::from(if self.begins_with_all { "+@all" } else { "-@all" });
         for rule in &self.rules {
@@ -259,7 +258,7 @@ impl Selector {
         text
     }
 
-    /// Its keys as rules: `~a* %R~b*`.
+    /// Formats the key rules: `~a* %R~b*`.
     pub fn keys(&self, wording: Wording) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
@@ -267,7 +266,7 @@ impl Selector {
         self.keys.iter().map(|known| known.rule(wording)).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// Its channels as rules: `&a* &b`.
+    /// Formats the channel rules: `&a* &b`.
     pub fn channels(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();
@@ -276,7 +275,7 @@ impl Selector {
         self.channels.iter().map(rule).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// All of it as rules that make it out of an empty one.
+    /// Formats the rules that recreate this selector.
     pub fn describe(&self, wording: Wording) -> Vec<u8> {
         self.describe_with(&self.commands(), wording)
     }
@@ -288,15 +287,16 @@ impl Selector {
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The same with every command by its name, so that it means the same to a release that sorts
-    /// them in another way.
+    /// Like `describe`, but names every command, so that a release with different categories
+    /// interprets it identically.
     pub(super) fn spell_out(&self, catalogue: &Catalogue) -> Vec<u8> {
         let listed = catalogue.listed().iter().enumerate();
         let is_on = |number: usize| {
             self.commands.get(number / BITS).is_some_and(|word| word >> (number % BITS) & 1 == 1)
         };
         let mut commands = self.commands()[..5].to_owned();
-        // Whoever names a container names its subcommands too, so that each of them has to be said.
+        // A rule for a container also covers its subcommands, so each of them must follow
+        // explicitly.
         let mut named = None;
         for (number, listed) in listed {
             let (command, container) = (listed.command, listed.container.map(|it| it.spec.name));

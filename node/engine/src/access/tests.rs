@@ -1,4 +1,4 @@
-//! Rules as tables: what they make of a selector, what is wrong with them, and what they allow.
+//! Table-driven tests of ACL rule parsing, rejection and enforcement.
 
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use crate::command::{Args, Command, Run};
 use crate::commands::FAMILIES;
 use crate::spec::{Arg, Channels, Flags, Group, Spec, string};
 
-/// Commands that the engine does not have, as the node declares them.
+/// Stand-ins for commands that the node declares.
 static OF_THE_NODE: [Command; 4] = {
     const fn node(name: &'static str, channels: Channels, flags: Flags) -> Command {
         const ARGS: &[Arg] = &[string("x").multiple()];
@@ -27,14 +27,14 @@ static OF_THE_NODE: [Command; 4] = {
 
 fn catalogue() -> Catalogue {
     let engine = FAMILIES.iter().copied().flatten();
-    // One that runs without a subcommand too, as COMMAND does.
+    // Treat OBJECT as a container that also runs without a subcommand, like COMMAND.
     let runs_alone = |command: &Command| command.spec.name == "object";
     Catalogue::new(engine.chain(&OF_THE_NODE).map(|command| (command, runs_alone(command))))
 }
 
 fn rights(rules: &str, catalogue: &Catalogue) -> Result<Rights, Mistake> {
     let mut rights = Rights::new(false);
-    // A selector is one rule, although it has blanks.
+    // A selector is a single rule although it contains spaces.
     let mut rest = rules;
     while !rest.is_empty() {
         let end =
@@ -184,10 +184,10 @@ fn a_request_needs_one_selector_that_allows_all_of_it() {
     ] {
         let rights = rights(rules, &catalogue).unwrap_or_else(|error| panic!("{rules}: {error}"));
         assert_eq!(check(&rights, line, &catalogue), expected, "{rules}: {line}");
-        // A replica that reads the same rights from the log decides the same.
+        // A replica that decodes the permissions from the log reaches the same decision.
         let texts = rights.spell_out(&catalogue);
         let read = Rights::read(texts.iter().map(Vec::as_slice), &catalogue);
-        assert_eq!(check(&read, line, &catalogue), expected, "{rules}, spelled out: {line}");
+        assert_eq!(check(&read, line, &catalogue), expected, "{rules}, decoded: {line}");
     }
 }
 

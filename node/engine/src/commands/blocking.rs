@@ -1,22 +1,22 @@
-//! What commands that can wait have in common: their timeouts.
+//! Timeout parsing shared by blocking commands.
 //!
-//! In the engine nobody waits. A command that finds nothing says so with
-//! [`WriteCx::found_nothing`](crate::WriteCx::found_nothing) and replies as it would inside a
-//! transaction; whether its client then waits is up to the node.
+//! The engine never blocks. A command that has no data to return calls
+//! [`WriteCx::mark_would_block`](crate::WriteCx::mark_would_block) and replies as it would inside a
+//! transaction. The gateway decides whether to block the client.
 
 use super::options;
 use crate::command::Args;
 use crate::error::{Result, TIMEOUT_NEGATIVE, TIMEOUT_NOT_FLOAT, TIMEOUT_OUT_OF_RANGE};
 use crate::spec::{ArgKind, Spec};
 
-/// The longest time that can be told, in milliseconds.
+/// Exclusive upper bound of a timeout, in milliseconds.
 const FOREVER_MS: f64 = i64::MAX as f64;
 
-/// Reads a timeout in seconds, which may have a fraction. Returns it in milliseconds, rounded up;
-/// none for zero, which stands for no end. `now_ms` is when it begins.
+/// Parses a timeout in fractional seconds that starts at `now_ms`. Returns milliseconds, rounded
+/// up, or `None` for zero, which means no timeout.
 ///
 /// # Errors
-/// That it is no number, negative, or ends too late to be told.
+/// Fails if the timeout is not a number, is negative, or ends after `i64::MAX` milliseconds.
 pub fn timeout(word: &[u8], now_ms: u64) -> Result<Option<u64>> {
     let seconds = options::double(word).map_err(|_| TIMEOUT_NOT_FLOAT)?;
     let millis = libm::ceil(seconds * 1000.0);
@@ -33,19 +33,19 @@ pub fn timeout(word: &[u8], now_ms: u64) -> Result<Option<u64>> {
     Ok((millis > 0).then_some(millis))
 }
 
-/// Which word of a request is the timeout in seconds: the last one behind repeated keys, otherwise
-/// the one that the declaration says.
+/// Returns the index of the timeout argument: the last argument if it follows a variable number of
+/// keys, otherwise its position in the command's spec.
 pub fn timeout_word(spec: &Spec, args: &Args<'_>) -> usize {
     let place = spec.args.iter().position(|arg| arg.kind == ArgKind::Double).unwrap_or(0);
     let is_fixed = spec.args[..place].iter().all(|arg| !arg.multiple);
     if is_fixed { place + 1 } else { args.len() - 1 }
 }
 
-/// How many elements a key has to have before a request that waits for it can be served: one, unless
-/// `EXACTLY` so many are asked for behind the timeout.
+/// Returns how many elements a key needs before a blocked request can be served: 1, unless
+/// `EXACTLY count` follows the timeout.
 pub fn least_elements(spec: &Spec, args: &Args<'_>) -> usize {
     let word = timeout_word(spec, args) + 1;
-    // Behind a timeout that comes first there are keys.
+    // A timeout in first position is followed by keys, not options.
     let is_exact = word > 2 && args.try_get(word).is_some_and(|word| options::is(word, "exactly"));
     let count = args.try_get(word + 1).filter(|_| is_exact).and_then(quoris_resp::parse_i64);
     count.and_then(|count| usize::try_from(count).ok()).unwrap_or(1)

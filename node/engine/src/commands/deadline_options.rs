@@ -1,4 +1,5 @@
-//! What stands around the parts in `HGETEX`, `HSETEX` and `SADDEX`.
+//! Option parsing shared by `HGETEX`, `HSETEX` and `SADDEX`. A "part" is a hash field or set
+//! member.
 
 use core::ops::Range;
 
@@ -10,44 +11,45 @@ use crate::context::{Expiry, WriteCx};
 use crate::error::{CommandError, Result};
 use crate::version::{NOT_YET, REDIS_8_8};
 
-/// What `HSETEX` and `SADDEX` say about several lifetimes.
+/// The error of `HSETEX` and `SADDEX` for conflicting expiration options.
 pub const ONE_EXPIRY_OR_KEEPTTL: CommandError =
     CommandError::fixed("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified");
 const NO_TIME: CommandError = CommandError::fixed("ERR missing expire time");
 
-/// In what the commands differ.
+/// The keywords and error replies that differ between these commands.
 pub struct Grammar {
-    /// The command's name.
     pub command: &'static str,
-    /// What stands before the number of parts.
+    /// The keyword before the part count: `fields` or `members`.
     pub parts: &'static str,
-    /// How many words a part takes.
+    /// Number of arguments per part.
     pub words: usize,
-    /// The options that want all parts to exist, and none, and what is said about both at once.
+    /// The options that require all parts or no parts to exist, and the error for giving more than
+    /// one.
     pub existence: Option<([&'static str; 2], CommandError)>,
-    /// What can stand in the place of a time, and what is said about more than one of these.
+    /// The option that replaces a time (`KEEPTTL` or `PERSIST`), its effect, and the error for
+    /// conflicting expiration options.
     pub untimed: (&'static str, Expiry, CommandError),
-    /// What is said if parts are given twice.
+    /// The error for a repeated keyword.
     pub repeated: CommandError,
-    /// What is said about a number of parts that is none.
+    /// The error for an invalid part count.
     pub bad_count: CommandError,
 }
 
-/// What a client asked for.
+/// The parsed options.
 pub struct Options {
-    /// All parts have to exist, or none.
+    /// `Some(true)` if all parts must exist, `Some(false)` if none may exist.
     pub exist: Option<bool>,
-    /// What becomes of the deadlines, if that was said.
+    /// The requested change to the expiration times, if any.
     pub expiry: Option<Expiry>,
-    /// Where the parts stand.
+    /// Argument indexes of the parts.
     pub named: Range<usize>,
 }
 
 impl Options {
-    /// Reads the options.
+    /// Parses the arguments after the key.
     ///
     /// # Errors
-    /// Redis's texts.
+    /// Returns Redis's error for an unknown, conflicting or incomplete option.
     pub fn parse(cx: &WriteCx<'_>, args: &Args<'_>, grammar: &Grammar) -> Result<Options> {
         let (untimed, unchanged, one_expiry) = &grammar.untimed;
         let (mut exist, mut expiry, mut named) = (None, None, None);
@@ -94,7 +96,8 @@ impl Options {
 }
 
 impl Grammar {
-    /// Whether an option wants all parts to exist, or none; and what is said about two of them.
+    /// Parses an existence option. Returns whether the parts must exist, and the error to use if
+    /// the option is repeated.
     fn wanted(&self, word: &[u8]) -> Option<(bool, CommandError)> {
         let ([all, none], both) = self.existence.as_ref()?;
         let wanted = is(word, all);

@@ -1,6 +1,5 @@
-//! Deadlines of the fields of hashes and of the members of sets: what `HEXPIRE`, `HTTL` and their
-//! siblings have in common with `SEXPIRE`, `STTL` and theirs. The rules are those of Redis 8.8 and
-//! 8.12.
+//! Expiration of hash fields and set members, together called "parts". Implements the `HEXPIRE`,
+//! `HTTL`, `SEXPIRE` and `STTL` families with the semantics of Redis 8.8 and 8.12.
 
 use alloc::format;
 use alloc::string::String;
@@ -24,22 +23,22 @@ pub const CONDITION: Arg = one_of(
 )
 .optional();
 
-/// How requests, errors and events speak of parts that can expire.
+/// Keywords, error replies and event names for a type whose parts can expire.
 pub trait Parts: Expiring {
-    /// What stands before the number of parts.
+    /// The keyword before the part count.
     const WORD: &'static str;
-    /// What is said if it does not stand there.
+    /// The error for a missing or misplaced keyword.
     const NO_PARTS: CommandError;
-    /// What the `EXPIRE` family says about a request without that word, with two of them, and with
-    /// nothing behind it.
+    /// The `EXPIRE` family's errors for a keyword that is missing, repeated, or not followed by
+    /// parts.
     const MISPLACED: [CommandError; 3];
-    /// What is said if the number is another than that of the parts.
+    /// The error for a count that does not match the number of parts.
     const OTHER_COUNT: CommandError;
-    /// What most of the commands say about a number of parts that is none.
+    /// The error of most commands for a count that is not a positive integer.
     const POSITIVE: CommandError;
-    /// What the `EXPIRE` family says about it.
+    /// The `EXPIRE` family's error for a count that is not a positive integer.
     const ABOVE_ZERO: CommandError;
-    /// The events of parts that get a deadline, lose it, and are removed.
+    /// Keyspace event names for setting an expiration time, clearing it, and deleting a part.
     const EVENTS: [&'static str; 3];
 }
 
@@ -83,15 +82,15 @@ impl Parts for Set {
 
 const NEGATIVE_TIME: CommandError = CommandError::fixed("ERR invalid expire time, must be >= 0");
 
-/// No deadline is later, in milliseconds since the Unix epoch: Redis's limit, a quarter of what 48
-/// bits can tell.
+/// The latest allowed expiration time in Unix milliseconds. This is Redis's limit, a quarter of the
+/// 48-bit range.
 const DEADLINE_MS_MAX: i64 = ((1 << 48) - 2) >> 2;
 
-/// Reads `FIELDS numfields` or `MEMBERS nummembers` behind the key, and returns the word at which the
-/// parts begin. They go to the end.
+/// Parses `FIELDS numfields` or `MEMBERS nummembers` after the key and returns the index of the
+/// first part. The parts extend to the last argument.
 ///
 /// # Errors
-/// Redis's texts.
+/// Fails if the keyword is missing or the count is invalid or does not match.
 pub fn parts<T: Parts>(args: &Args<'_>) -> Result<usize> {
     const FIRST: usize = 4;
     if !is(args.get(2), T::WORD) {
@@ -105,11 +104,11 @@ pub fn parts<T: Parts>(args: &Args<'_>) -> Result<usize> {
     if matches { Ok(FIRST) } else { Err(T::OTHER_COUNT) }
 }
 
-/// Reads the number of parts at word `at`, each of which takes so many words, and returns where they
-/// stand. More may follow them.
+/// Parses the part count at index `at` and returns the argument range of the parts, each of which
+/// has `args_per_part` arguments. More options may follow.
 ///
 /// # Errors
-/// That there are fewer; `not_positive` for a number that is none.
+/// Returns `not_positive` for an invalid count, or an arity error if there are too few arguments.
 pub fn counted(
     args: &Args<'_>,
     at: usize,
@@ -124,15 +123,16 @@ pub fn counted(
     if end <= args.len() { Ok(first..end) } else { Err(TOO_FEW) }
 }
 
-/// `ERR unknown argument: …`.
+/// Returns the `ERR unknown argument` reply.
 pub fn unknown_argument(word: &[u8]) -> CommandError {
     CommandError::text(format!("ERR unknown argument: {}", String::from_utf8_lossy(word)))
 }
 
-/// Reads a deadline, which may have come already.
+/// Parses an expiration time into Unix milliseconds. The result may be in the past.
 ///
 /// # Errors
-/// That it is not an integer, negative or too far away; `name` is the command's.
+/// Fails if the value is not an integer, is negative or is too large. `name` is the command name
+/// for the error text.
 pub fn deadline(text: &[u8], unit: TimeUnit, now_ms: u64, name: &str) -> Result<u64> {
     let value = options::integer(text)?;
     if value < 0 {
@@ -148,7 +148,7 @@ const NOT_MET: i64 = 0;
 const DONE: i64 = 1;
 const DELETED: i64 = 2;
 
-/// Which changes of a deadline are wanted.
+/// The `NX`, `XX`, `GT` or `LT` condition on the current expiration time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     NoneBefore,
@@ -168,7 +168,7 @@ impl Condition {
         }
     }
 
-    /// A part without a deadline expires later than any other.
+    /// A part without a TTL is treated as expiring later than any other.
     fn holds(self, old: Option<u64>, new: u64) -> bool {
         match self {
             Condition::NoneBefore => old.is_none(),
@@ -179,7 +179,8 @@ impl Condition {
     }
 }
 
-/// Reads what stands behind the time in the `EXPIRE` family: a condition, and the parts, in any order.
+/// Parses the arguments after the time in the `EXPIRE` family: an optional condition and the parts,
+/// in either order.
 fn conditional<T: Parts>(args: &Args<'_>) -> Result<(Option<Condition>, Range<usize>)> {
     const TWO_CONDITIONS: CommandError =
         CommandError::fixed("ERR Multiple condition flags specified");
@@ -208,10 +209,11 @@ fn conditional<T: Parts>(args: &Args<'_>) -> Result<(Option<Condition>, Range<us
     Ok((condition, named.ok_or(missing)?))
 }
 
-/// Gives parts a deadline, and answers a code for each.
+/// Sets the expiration time of parts and replies with a status code for each. `name` is the command
+/// name.
 ///
 /// # Errors
-/// `WRONGTYPE`, or what is wrong with the request; `name` is the command's.
+/// Returns `WRONGTYPE` or an argument error.
 pub fn expire<T: Parts>(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
@@ -261,10 +263,10 @@ pub fn expire<T: Parts>(
     Ok(())
 }
 
-/// Takes the deadlines of parts away, and answers a code for each.
+/// Clears the expiration time of parts and replies with a status code for each.
 ///
 /// # Errors
-/// `WRONGTYPE`, or what is wrong with the request.
+/// Returns `WRONGTYPE` or an argument error.
 pub fn persist<T: Parts>(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let (key, now_ms) = (cx.key(&args, 1), cx.now_ms());
     cx.get::<T>(&key)?;
@@ -293,11 +295,11 @@ pub fn persist<T: Parts>(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Write
     Ok(())
 }
 
-/// Answers when parts expire: -2 for one that is missing, -1 for one without a deadline. `shown` gets a
-/// deadline and the time.
+/// Replies with the expiration of each part: -2 if it is missing, -1 if it has no TTL, and
+/// otherwise `convert(expire_at_ms, now_ms)`.
 ///
 /// # Errors
-/// `WRONGTYPE`, or what is wrong with the request.
+/// Returns `WRONGTYPE` or an argument error.
 pub fn times<T: Parts>(
     cx: &ReadCx<'_>,
     args: Args<'_>,

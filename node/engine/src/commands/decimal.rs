@@ -1,9 +1,9 @@
-//! Decimal numbers for `INCRBYFLOAT` and its relatives.
+//! Decimal arithmetic for `INCRBYFLOAT` and related commands.
 //!
-//! Redis adds in the platform's `long double` and prints 17 places, so that 0.1 + 0.2 is 0.3; the
-//! last digits then depend on the processor. Here numbers of ordinary size are added exactly, as
-//! multiples of 10^-17, which prints what a 128-bit `long double` would and is the same on every
-//! machine. Numbers beyond about 10^21 fall back to doubles.
+//! Redis adds in the platform's `long double` and prints 17 decimal places, so 0.1 + 0.2 is 0.3,
+//! but the last digits depend on the CPU. Quoris adds numbers exactly, in fixed point with a
+//! resolution of 10^-17. This prints what a 128-bit `long double` would and is identical on every
+//! machine. Magnitudes above about 10^21 fall back to `f64`.
 
 use alloc::format;
 use alloc::string::{String, ToString as _};
@@ -12,35 +12,34 @@ use core::cmp::Ordering;
 const PLACES: i32 = 17;
 const ONE: i128 = 100_000_000_000_000_000;
 
-/// A number that was written in decimal.
+/// A number parsed from decimal text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Decimal {
     /// A multiple of 10^-17.
     Exact(i128),
-    /// Anything larger; may be infinite, never NaN.
+    /// A value outside the fixed-point range. May be infinite, but never NaN.
     Rough(f64),
 }
 
 impl Decimal {
-    /// Zero.
     pub const ZERO: Decimal = Decimal::Exact(0);
 
-    /// Reads what `strtold` reads, except hexadecimal numbers and NaN: no blanks, an optional sign,
-    /// digits with at most one point, an optional exponent; or an infinity.
+    /// Parses the syntax of `strtold`, except hexadecimal, NaN and whitespace: an optional sign,
+    /// digits with at most one point and an optional exponent, or an infinity.
     pub fn parse(text: &[u8]) -> Option<Decimal> {
         let rough: f64 = core::str::from_utf8(text).ok()?.parse().ok()?;
         if rough.is_nan() {
             return None;
         }
         if rough.is_infinite() {
-            // A number too large for a double is refused, a written infinity is not.
+            // Overflow is rejected, but a literal infinity is accepted.
             let written = !text.iter().any(u8::is_ascii_digit);
             return written.then_some(Decimal::Rough(rough));
         }
         Some(exact(text).map_or(Decimal::Rough(rough), Decimal::Exact))
     }
 
-    /// The sum, unless it is infinite or not a number.
+    /// Returns the sum, or `None` if it is infinite or NaN.
     pub fn add(self, other: Decimal) -> Option<Decimal> {
         if let (Decimal::Exact(one), Decimal::Exact(two)) = (self, other)
             && let Some(sum) = one.checked_add(two)
@@ -58,7 +57,7 @@ impl Decimal {
         }
     }
 
-    /// Prints with up to 17 places and no trailing zeros.
+    /// Formats with up to 17 decimal places and no trailing zeros.
     pub fn format(self) -> String {
         let text = match self {
             Decimal::Exact(scaled) => {
@@ -74,12 +73,10 @@ impl Decimal {
 }
 
 impl Decimal {
-    /// Whether it is an infinity that somebody has written.
     pub fn is_infinite(self) -> bool {
         matches!(self, Decimal::Rough(value) if value.is_infinite())
     }
 
-    /// Which of two numbers is the greater.
     pub fn compare(self, other: Decimal) -> Ordering {
         match (self, other) {
             (Decimal::Exact(one), Decimal::Exact(two)) => one.cmp(&two),
@@ -87,7 +84,7 @@ impl Decimal {
         }
     }
 
-    /// The difference, unless it is infinite or not a number.
+    /// Returns the difference, or `None` if it is infinite or NaN.
     pub fn minus(self, other: Decimal) -> Option<Decimal> {
         let negated = match other {
             Decimal::Exact(scaled) => scaled.checked_neg().map(Decimal::Exact),
@@ -97,14 +94,14 @@ impl Decimal {
     }
 }
 
-/// The number as a multiple of 10^-17, rounded to nearest; `None` if it does not fit.
+/// Parses the number as a multiple of 10^-17, rounded to nearest. Returns `None` on overflow.
 fn exact(text: &[u8]) -> Option<i128> {
     let (mantissa, exponent) = match text.iter().position(|b| b.eq_ignore_ascii_case(&b'e')) {
         Some(at) => (&text[..at], core::str::from_utf8(&text[at + 1..]).ok()?.parse::<i32>().ok()?),
         None => (text, 0),
     };
     let mut scaled: i128 = 0;
-    // How many places the digits seen so far still have to move left.
+    // The power of ten by which the digits read so far must still be scaled.
     let mut shift = PLACES.checked_add(exponent)?;
     let (mut behind_point, mut rounded) = (false, false);
     for &byte in mantissa {
@@ -113,7 +110,7 @@ fn exact(text: &[u8]) -> Option<i128> {
             b'0'..=b'9' => {
                 let digit = i128::from(byte - b'0');
                 if behind_point && shift <= 0 {
-                    // Beyond the last place: the first such digit rounds.
+                    // Past the 17th place, only the first digit affects rounding.
                     scaled = scaled.checked_add(i128::from(!rounded && digit >= 5))?;
                     rounded = true;
                     continue;
@@ -164,7 +161,7 @@ mod tests {
             ("1e20", "0.25", "100000000000000000000.25"),
             ("+.5", "5.", "5.5"),
             ("0e999", "1", "1"),
-            // The largest and the smallest that 128 bits hold, and what would be rounded beyond them.
+            // Values at the limits of `i128`, and one that rounding pushes past them.
             (
                 "170141183460469231731687303715884105727e-18",
                 "0",
@@ -194,7 +191,7 @@ mod tests {
         for text in ["", " 1", "1 ", "nan", "abc", "1e999", "--1", "1.2.3"] {
             assert_eq!(Decimal::parse(text.as_bytes()), None, "{text:?}");
         }
-        let infinite = Decimal::parse(b"inf").expect("a written infinity is a number");
+        let infinite = Decimal::parse(b"inf").expect("a literal infinity is accepted");
         assert_eq!(Decimal::ZERO.add(infinite), None);
     }
 }

@@ -1,5 +1,5 @@
-//! What the commands on hashes, lists and sets share: writing elements, drawing some of them, and
-//! scanning.
+//! Helpers shared by hash, list and set commands: element replies, random sampling, reply size
+//! limits and scan cursors.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -28,11 +28,11 @@ pub fn write_or_null(reply: &mut Writer<'_>, element: Option<Element<'_>>) {
     }
 }
 
-/// Draws `count` different indexes below `len`, which is at least `count`. `below` returns a random
-/// number below its argument.
+/// Samples `count` distinct indexes below `len`, which must be at least `count`. `below(n)` must
+/// return a random number below `n`.
 ///
-/// This is the Fisher-Yates shuffle, stopped after `count` steps; only the places that differ from
-/// their index are kept, so that the cost depends on `count` alone.
+/// This is a partial Fisher-Yates shuffle. Only swapped positions are stored, so the cost depends
+/// on `count` and not on `len`.
 pub fn draw(len: usize, count: usize, mut below: impl FnMut(usize) -> usize) -> Vec<usize> {
     let mut moved = BTreeMap::new();
     (0..count)
@@ -44,38 +44,38 @@ pub fn draw(len: usize, count: usize, mut below: impl FnMut(usize) -> usize) -> 
         .collect()
 }
 
-/// The most bytes of a reply that may repeat elements: as many as the longest string. Otherwise a
-/// small request for many repetitions of one long element could exhaust the node's memory.
+/// Returns the size limit of a reply that may repeat elements, which equals the maximum string
+/// length. Without it, a small request for many copies of a long element could exhaust the node's
+/// memory.
 pub fn repeated_bytes_max(settings: &Settings) -> usize {
     usize::try_from(settings.string_bytes_max).unwrap_or(usize::MAX)
 }
 
-/// Whether the reply that began at `start` has outgrown `most` bytes or the writer's own limit.
+/// Returns whether the reply that began at `start` exceeds `max_bytes` or the writer's own limit.
 pub fn exceeds(reply: &Writer<'_>, start: usize, most: usize) -> bool {
     reply.is_truncated() || reply.mark() - start > most
 }
 
-/// What [`Repeated`] makes different, for the declaration of a command.
-pub const REPEATED: &str = "Refused if the same is asked for again and again and the reply would \
-    exceed what the longest string may hold.";
+/// The compatibility note for commands that use [`RepeatGuard`].
+pub const REPEATED: &str = "Fails if an argument is repeated and the reply would exceed the maximum string length.";
 
-/// Bounds a reply about words of the request, which may all be the same one.
+/// Limits the size of a reply when the request names the same key or element repeatedly.
 pub struct Repeated {
     start: usize,
     most: usize,
 }
 
 impl Repeated {
-    /// For a reply that begins here.
+    /// Starts measuring at the writer's current position.
     pub fn new(reply: &Writer<'_>, settings: &Settings) -> Self {
         Repeated { start: reply.mark(), most: repeated_bytes_max(settings) }
     }
 
-    /// Looks at what has been written. A reply of any size is fine unless the `words` that it is about
-    /// are named again and again.
+    /// Checks the size of the reply so far. The limit applies only if `names` contains duplicates.
     ///
     /// # Errors
-    /// `ERR value is out of range`, or that the writer has reached its limit.
+    /// Returns `ERR value is out of range` over the limit, or `REPLY_TOO_LARGE` if the writer is
+    /// full.
     #[inline]
     pub fn check<'a>(
         &mut self,
@@ -97,17 +97,19 @@ impl Repeated {
     }
 }
 
-/// One call of a scan: the indexes to visit, and the next cursor.
+/// Returns the indexes that one scan call visits, and the next cursor.
 ///
-/// A cursor is the number of elements that are still to be visited, which are those with the
-/// lowest indexes; 0 as an argument begins a scan and as a result ends it. A call visits the
-/// `count` last ones of them. This keeps the promise that an element which is there all the time is
-/// returned: new elements come last, and an element changes its place only when it is the last one
-/// and fills the gap of one that was removed. That moves it to a lower index, so what was still to
-/// be visited stays so; at worst, an element that was visited comes again, as it may in Redis. All
-/// replicas have the same order, so a scan can go on after a failover.
+/// The cursor is the number of elements still to visit, which are those with the lowest indexes.
+/// Cursor 0 starts a scan and also marks its end. Each call visits the last `count` of the
+/// remaining elements.
 ///
-/// A collection in its compact form is short, and as in Redis returned at once.
+/// This provides the `SCAN` guarantee that an element present for the whole scan is returned. New
+/// elements are appended, and an element moves only when it is last and fills the gap left by a
+/// removal. It then moves to a lower index, so an unvisited element stays unvisited. At worst a
+/// visited element is returned again, which Redis also allows. All replicas have the same order, so
+/// a scan can continue after a failover.
+///
+/// As in Redis, a compactly encoded collection is returned in one call.
 pub fn walk(cursor: u64, count: usize, len: usize, is_compact: bool) -> (Range<usize>, u64) {
     if is_compact {
         return (0..len, 0);
@@ -145,7 +147,7 @@ mod tests {
         assert_eq!(all, [0, 1, 2, 3, 4]);
     }
 
-    /// Elements come and go between the calls; those that stay must all be visited.
+    /// Elements are added and removed between calls. Every element that remains must be visited.
     #[test]
     fn a_scan_misses_nothing_that_stays() {
         for seed in 0..200 {
@@ -161,7 +163,7 @@ mod tests {
                 }
                 for _ in 0..rng.below(6) {
                     let at = rng.below(elements.len());
-                    // Those below 20 stay for ever.
+                    // Elements below 20 are never removed.
                     if elements[at] >= 20 {
                         elements.swap_remove(at);
                     }

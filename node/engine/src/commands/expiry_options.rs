@@ -1,4 +1,4 @@
-//! Points in time among the options of `SET`, `GETEX` and their relatives.
+//! The `EX`, `PX`, `EXAT` and `PXAT` options of `SET`, `GETEX` and related commands.
 
 use crate::commands::options::{integer, is};
 use crate::error::{CommandError, Result};
@@ -9,11 +9,11 @@ const PX: Arg = spec::integer("milliseconds").after("PX");
 const EXAT: Arg = unix_time("unix-time-seconds").after("EXAT");
 const PXAT: Arg = unix_time("unix-time-milliseconds").after("PXAT");
 
-/// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL], for commands that set something.
+/// `[EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`, for commands that set a value.
 pub const LIFETIME_OR_KEEPTTL: Arg =
     one_of("expiration", &[EX, PX, EXAT, PXAT, token("keepttl", "KEEPTTL")]).optional();
 
-/// [EX s | PX ms | EXAT s | PXAT ms | PERSIST], for commands that read something.
+/// `[EX s | PX ms | EXAT s | PXAT ms | PERSIST]`, for commands that get a value.
 pub const LIFETIME_OR_PERSIST: Arg =
     one_of("expiration", &[EX, PX, EXAT, PXAT, token("persist", "PERSIST")]).optional();
 
@@ -31,7 +31,7 @@ pub enum TimeUnit {
 }
 
 impl TimeUnit {
-    /// The unit that an option names.
+    /// Parses an option name, ignoring case.
     pub fn of_option(word: &[u8]) -> Option<TimeUnit> {
         const ALL: [(&str, TimeUnit); 4] = [
             ("ex", TimeUnit::Seconds),
@@ -47,7 +47,7 @@ impl TimeUnit {
         matches!(self, Self::UnixSeconds | Self::UnixMilliseconds)
     }
 
-    /// The time as milliseconds since the Unix epoch; `None` if it leaves the 64-bit range.
+    /// Converts `value` to Unix milliseconds. Returns `None` on overflow.
     pub fn at_ms(self, value: i64, now_ms: u64) -> Option<i64> {
         let ms = match self {
             Self::Seconds | Self::UnixSeconds => value.checked_mul(1000)?,
@@ -57,7 +57,8 @@ impl TimeUnit {
     }
 }
 
-/// Reads a time that has to be positive, as all commands but the `EXPIRE` family demand.
+/// Parses an expiration time into Unix milliseconds. The value must be positive, as all commands
+/// outside the `EXPIRE` family require.
 ///
 /// # Errors
 /// `ERR value is not an integer …` or `ERR invalid expire time in '<name>' command`.

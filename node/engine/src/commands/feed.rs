@@ -1,4 +1,5 @@
-//! What leaders propose for servers of another kind that follow the shard: see [`crate::Feed`].
+//! Internal commands that control the replication stream sent to Redis replicas; see
+//! [`crate::ReplicationStream`].
 
 use alloc::string::String;
 
@@ -15,18 +16,18 @@ const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
 /// quoris.feed [name]
 ///
-/// Without a name, nobody is told anything from then on.
+/// Starts the replication stream with the given name, or stops it if the name is omitted.
 const FEED: Command = Command {
-    spec: Spec::new("quoris.feed", Group::Server, "0.1.0", "Begins or ends to tell followers.")
+    spec: Spec::new("quoris.feed", Group::Server, "0.1.0", "Starts or stops the replication stream.")
         .args(&[string("name").optional()])
         .flags(FLAGS),
     run: Run::Write(feed),
 };
 
-/// quoris.tell word [word …]
+/// quoris.tell arg [arg …]
 const TELL: Command = Command {
-    spec: Spec::new("quoris.tell", Group::Server, "0.1.0", "Tells followers what is no write.")
-        .args(&[string("word").multiple()])
+    spec: Spec::new("quoris.tell", Group::Server, "0.1.0", "Appends a non-write command to the replication stream.")
+        .args(&[string("arg").multiple()])
         .flags(FLAGS),
     run: Run::Write(tell),
 };

@@ -1,21 +1,21 @@
-//! What the `HELP` subcommands have in common.
+//! Shared code for `HELP` subcommands.
 
 use quoris_resp::Writer;
 
 use crate::error::Result;
 use crate::spec::{Flags, Group, Spec};
 
-/// The declaration of a container's `HELP`.
+/// Returns the spec of a container command's `HELP` subcommand.
 pub const fn spec(group: Group, since: &'static str) -> Spec {
     Spec::new("help", group, since, "Lists the subcommands.")
         .sub_args(&[])
         .flags(Flags::LOADING.or(Flags::STALE))
 }
 
-/// Answers with the lines of a help text.
+/// Replies with the lines of a help text.
 ///
 /// # Errors
-/// None.
+/// Never fails. Returns `Result` so that a handler can return it directly.
 pub fn write(reply: &mut Writer<'_>, text: &[&str]) -> Result {
     reply.array(text.len());
     text.iter().for_each(|line| reply.simple(line));

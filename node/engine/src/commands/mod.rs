@@ -1,7 +1,8 @@
-//! The data commands: one folder per family, one file per group of siblings.
+//! The data commands, with one directory per command family and one file per group of related
+//! commands.
 //!
-//! A file holds the declarations, the handlers under them, and nothing about data layout; the
-//! script tests stand in `tests/scripts/<family>/`, named after the command.
+//! Each file holds command declarations followed by their handlers. Data layout belongs in
+//! `crate::types`. Script tests are in `tests/scripts/<family>/`, named after the command.
 
 mod bitmaps;
 pub mod blocking;
@@ -36,7 +37,7 @@ pub use self::keys::{FLUSH_MODE, check_flush_mode, check_slots, reads_by_pattern
 pub use self::scripts::as_read;
 use crate::command::Command;
 
-/// Every data command.
+/// All data commands, grouped by family.
 pub static FAMILIES: &[&[Command]] = &[
     bitmaps::COMMANDS,
     budget::COMMANDS,

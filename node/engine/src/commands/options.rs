@@ -1,4 +1,4 @@
-//! Reading numbers and options out of arguments, with Redis's errors.
+//! Parsers for numeric arguments and options, with Redis's error replies.
 
 use crate::command::Args;
 use crate::error::{
@@ -6,7 +6,7 @@ use crate::error::{
 };
 use quoris_resp::glob::{self, Case};
 
-/// A 64-bit integer.
+/// Parses a 64-bit integer.
 ///
 /// # Errors
 /// `ERR value is not an integer or out of range`.
@@ -14,24 +14,23 @@ pub fn integer(text: &[u8]) -> Result<i64> {
     quoris_resp::parse_i64(text).ok_or(NOT_INTEGER)
 }
 
-/// A 64-bit integer, or `error`.
+/// Parses a 64-bit integer.
 ///
 /// # Errors
-/// `error`.
+/// Returns `error` if the text is not an integer.
 pub fn integer_or(text: &[u8], error: CommandError) -> Result<i64> {
     quoris_resp::parse_i64(text).ok_or(error)
 }
 
-/// A 32-bit integer, as database numbers are.
+/// Parses a 32-bit integer, such as a database number.
 ///
 /// # Errors
-/// That it is not an integer, or which range it has to be in.
+/// Fails if the text is not an integer or is out of range.
 pub fn int32(text: &[u8]) -> Result<i32> {
     i32::try_from(integer(text)?).map_err(|_| NOT_INT32)
 }
 
-/// A double; infinities are allowed, NaN is not, and neither is a number too large or too small for a
-/// double.
+/// Parses a double. Accepts infinities, but rejects NaN and values that overflow or underflow.
 ///
 /// # Errors
 /// `ERR value is not a valid float`.
@@ -46,8 +45,8 @@ pub fn double(text: &[u8]) -> Result<f64> {
     if lost { Err(NOT_FLOAT) } else { Ok(value) }
 }
 
-/// A double as the bound of a range, where Redis takes whatever C's `strtod` makes of the text:
-/// nothing is 0, blanks may stand before it, and what is too large is infinite.
+/// Parses a range bound as leniently as Redis does with `strtod`: an empty string is 0, leading
+/// whitespace is skipped, and overflow yields infinity.
 pub fn bound(text: &[u8]) -> Option<f64> {
     if text.is_empty() { Some(0.0) } else { parse_double(text.trim_ascii_start()) }
 }
@@ -57,13 +56,14 @@ fn parse_double(text: &[u8]) -> Option<f64> {
     Some(value).filter(|value| !value.is_nan())
 }
 
-/// Whether an argument is this option, in any case.
+/// Returns whether an argument equals `option`, ignoring case.
 pub fn is(text: &[u8], option: &str) -> bool {
     text.eq_ignore_ascii_case(option.as_bytes())
 }
 
-/// A scan cursor: an unsigned 64-bit number. What is not written as Redis writes a number is left to
-/// C's `strtoull`, which passes over blanks and lets a number with a minus wrap around.
+/// Parses a scan cursor, an unsigned 64-bit integer. Like Redis, falls back to the rules of
+/// `strtoull` for non-canonical text: leading whitespace is skipped and negative values wrap
+/// around.
 ///
 /// # Errors
 /// `ERR invalid cursor`.
@@ -82,10 +82,10 @@ pub fn cursor(text: &[u8]) -> Result<u64> {
     Ok(if negative { number.wrapping_neg() } else { number })
 }
 
-/// An integer whose sign says how it is meant, so that it has to have an opposite.
+/// Parses an integer that can be negated, which excludes `i64::MIN`.
 ///
 /// # Errors
-/// `ERR value is not an integer or out of range`, or the range of what can be negated.
+/// Fails if the text is not an integer or is out of range.
 pub fn signed(text: &[u8]) -> Result<i64> {
     const RANGE: CommandError = CommandError::fixed(
         "ERR value is out of range, value must between -9223372036854775807 and \
@@ -97,9 +97,9 @@ pub fn signed(text: &[u8]) -> Result<i64> {
     }
 }
 
-/// How many samples, repetitions allowed, a negative count asks for.
+/// Converts a negative count to the number of samples to return, with repetition.
 ///
-/// A reply of more than [`SAMPLES_MAX`] elements would only exhaust memory, so it is refused.
+/// Counts above [`SAMPLES_MAX`] are rejected to bound memory use.
 ///
 /// # Errors
 /// `ERR value is out of range`.
@@ -108,31 +108,31 @@ pub fn sample_count(negative: i64) -> Result<usize> {
     if count > SAMPLES_MAX { Err(OUT_OF_RANGE) } else { Ok(count as usize) }
 }
 
-/// The most samples that one command returns.
+/// Maximum number of samples that one command returns.
 pub const SAMPLES_MAX: u64 = 1 << 24;
 
-/// The options that every scan of a collection has.
+/// The options common to all collection scans.
 #[derive(Clone, Copy, Debug)]
 pub struct Scan<'a> {
-    /// `MATCH`, unless it matches everything.
+    /// The `MATCH` pattern, or `None` if it is absent or `*`.
     pub pattern: Option<&'a [u8]>,
-    /// `COUNT`: about how many elements a call should return; at least 1.
+    /// `COUNT`: the approximate number of elements per call. At least 1.
     pub count: usize,
 }
 
 impl<'a> Scan<'a> {
-    /// Reads `[MATCH pattern] [COUNT count]` from word `at` to the end.
+    /// Parses `[MATCH pattern] [COUNT count]` from index `at` to the last argument.
     ///
     /// # Errors
-    /// `ERR syntax error`, or that the count is not an integer.
+    /// Returns a syntax error, or an integer error for an invalid count.
     pub fn parse(args: &Args<'a>, at: usize) -> Result<Scan<'a>> {
         Scan::parse_with(args, at, |_| false)
     }
 
-    /// The same, with further single words that `is_flag` recognises.
+    /// Like [`Self::parse`], but also accepts the valueless flags that `is_flag` recognizes.
     ///
     /// # Errors
-    /// `ERR syntax error`, or that the count is not an integer.
+    /// Returns a syntax error, or an integer error for an invalid count.
     pub fn parse_with(
         args: &Args<'a>,
         at: usize,
@@ -159,7 +159,7 @@ impl<'a> Scan<'a> {
         Ok(scan)
     }
 
-    /// Whether an element is to be returned.
+    /// Returns whether an element matches the pattern.
     pub fn matches(&self, text: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, text, Case::Sensitive))
     }

@@ -1,4 +1,4 @@
-//! What commands that take elements out of lists and out of sorted sets have in common.
+//! Shared code for the pop commands of lists and sorted sets.
 
 use core::ops::Range;
 
@@ -13,31 +13,31 @@ use crate::keyspace::Key;
 const NUMKEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
 const COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
 
-/// The count of `LPOP key [count]`, which may be left out.
+/// Parses the optional count of `LPOP key [count]`.
 ///
 /// # Errors
-/// That it is no number of elements.
+/// Fails if the count is not a non-negative integer.
 pub fn count(args: &Args<'_>) -> Result<Option<usize>> {
     let Some(text) = args.try_get(2) else { return Ok(None) };
     let count = options::integer_or(text, MUST_BE_POSITIVE)?;
     usize::try_from(count).map(Some).map_err(|_| MUST_BE_POSITIVE)
 }
 
-/// What `LMPOP`, `ZMPOP` and the forms that wait are asked for.
+/// The parsed arguments of `LMPOP`, `ZMPOP` and their blocking variants.
 pub struct Wanted<End> {
-    /// The words of the keys.
+    /// Argument indexes of the keys.
     pub keys: Range<usize>,
-    /// Where to take from.
+    /// The end to pop from.
     pub end: End,
-    /// The most elements.
+    /// Maximum number of elements to pop.
     pub count: usize,
 }
 
 impl<End> Wanted<End> {
-    /// Reads `numkeys key [key …] end [COUNT count]` from word `at` on.
+    /// Parses `numkeys key [key …] end [COUNT count]`, starting at index `at`.
     ///
     /// # Errors
-    /// Redis's texts, and those of `parse_end`.
+    /// Returns Redis's error for invalid arguments, or the error of `parse_end`.
     pub fn parse(
         args: &Args<'_>,
         at: usize,
@@ -66,11 +66,12 @@ impl<End> Wanted<End> {
     }
 }
 
-/// `BLPOP key [key …] timeout`: tries to take something from one key after the other, where `pop`
-/// answers if it does and returns true. The client may wait if nothing was found before a mistake.
+/// Implements `BLPOP key [key …] timeout` and similar commands by trying `pop` on each key in turn.
+/// `pop` writes the reply and returns `true` if it popped an element. Otherwise, including on
+/// error, the command is marked as one that would block.
 ///
 /// # Errors
-/// Those of the timeout and of `pop`.
+/// Fails if the timeout is invalid or `pop` fails.
 pub fn first_or_wait(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
@@ -94,10 +95,11 @@ pub fn first_or_wait(
     Ok(())
 }
 
-/// `BLMPOP timeout …`: what `pop` does, true if it took something; if not, the client may wait.
+/// Implements `BLMPOP timeout …` and `BZMPOP`. Unless `pop` returns `Ok(true)`, the command is
+/// marked as one that would block.
 ///
 /// # Errors
-/// Those of the timeout and of `pop`.
+/// Fails if the timeout is invalid or `pop` fails.
 pub fn some_or_wait(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,

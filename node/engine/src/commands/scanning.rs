@@ -1,4 +1,4 @@
-//! What `HSCAN`, `SSCAN` and `ZSCAN` have in common.
+//! Shared code for `HSCAN`, `SSCAN` and `ZSCAN`.
 
 use quoris_resp::Writer;
 
@@ -11,14 +11,14 @@ pub const CURSOR: Arg = integer("cursor");
 pub const MATCH: Arg = pattern("pattern").after("MATCH").optional();
 pub const COUNT: Arg = integer("count").after("COUNT").optional();
 
-/// The declaration of a scan, without its arguments.
+/// Returns the spec of a scan command, without its arguments.
 pub const fn spec(name: &'static str, group: Group, summary: &'static str) -> Spec {
     Spec::new(name, group, "2.8.0", summary)
         .tips(&["nondeterministic_output"])
         .complexity("O(1) for every call. O(N) for a complete iteration")
 }
 
-/// Writes the reply to one call: the next cursor, and elements with or without values.
+/// Writes a scan reply: the next cursor, then the elements with their optional values.
 pub fn write<'a>(
     reply: &mut Writer<'_>,
     next: u64,
@@ -38,7 +38,7 @@ pub fn write<'a>(
     reply.close_array(begun, replies);
 }
 
-/// Writes the reply for a key that does not exist. Its options are not looked at.
+/// Writes the reply for a missing key. The caller does not validate the options in that case.
 pub fn write_nothing(reply: &mut Writer<'_>) {
     write(reply, 0, core::iter::empty());
 }

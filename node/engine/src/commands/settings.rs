@@ -1,5 +1,5 @@
-//! The change of replicated settings: not a client's command, but what a leader proposes when an
-//! operator sets a directive that every replica has to obey from the same entry on.
+//! Internal commands for replicated settings. The leader proposes them when an operator sets a
+//! directive that must take effect at the same log entry on every replica.
 
 use alloc::format;
 
@@ -36,9 +36,9 @@ const CONFIG: Command = Command {
 };
 
 const DATABASES_IN_USE: CommandError =
-    CommandError::fixed("ERR a database that 'databases' leaves out holds keys");
+    CommandError::fixed("ERR cannot reduce 'databases': a database above the new limit contains keys");
 
-/// All settings change, or none does.
+/// Applies all settings atomically.
 fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut settings = cx.settings().clone();
     let mut words = args.from(1);
@@ -61,7 +61,7 @@ fn setting(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> Result {
     let refused = || {
         let name = alloc::string::String::from_utf8_lossy(name);
-        CommandError::text(format!("ERR no replicated setting '{name}' with such a value"))
+        CommandError::text(format!("ERR unknown replicated setting '{name}' or invalid value"))
     };
     let name = core::str::from_utf8(name).map_err(|_| refused())?;
     let value = core::str::from_utf8(value).map_err(|_| refused())?;

@@ -1,4 +1,4 @@
-//! What leaders propose to move slots from one shard to another: see [`crate::slots`].
+//! Internal commands that leaders propose for slot migration; see [`crate::slots`].
 
 use quoris_resp::Writer;
 
@@ -15,18 +15,18 @@ const FLAGS: Flags = Flags::INTERNAL.or(Flags::NOSCRIPT);
 
 /// quoris.slots change job attempt first-last [first-last …]
 ///
-/// All slots change, or none does; those that the attempt has changed before stay as they are.
+/// Changes all slots atomically. Slots that this attempt has already changed are left as they are.
 const SLOTS: Command = Command {
-    spec: Spec::new("quoris.slots", Group::Server, "0.1.0", "Says which slots the shard serves.")
+    spec: Spec::new("quoris.slots", Group::Server, "0.1.0", "Changes the ownership state of slots.")
         .args(&[string("change"), string("job"), integer("attempt"), string("range").multiple()])
         .flags(FLAGS),
     run: Run::Write(slots),
 };
 
-/// quoris.import job attempt parcel
+/// quoris.import job attempt chunk
 const IMPORT: Command = Command {
-    spec: Spec::new("quoris.import", Group::Server, "0.1.0", "Fills slots that are staged.")
-        .args(&[string("job"), integer("attempt"), string("parcel")])
+    spec: Spec::new("quoris.import", Group::Server, "0.1.0", "Imports a migration chunk into staged slots.")
+        .args(&[string("job"), integer("attempt"), string("chunk")])
         .flags(FLAGS),
     run: Run::Write(take_in),
 };
@@ -43,7 +43,7 @@ fn slots(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     }
     if cx.keyspace_mut().change_slots(change, attempt, &slots)? {
         cx.effects.list.push(Effect::Slots);
-        // Keys have come or gone of which followers were not told.
+        // Keys were added or removed without being propagated to Redis replicas.
         cx.effects.turn_feed(None);
     }
     reply.ok();

@@ -1,5 +1,5 @@
-//! The comparison of replicas: not a client's command, but what a leader proposes so that all of them
-//! digest their states as of the same entry.
+//! The internal command for consistency checks. The leader proposes it so that all replicas compute
+//! a digest of their state at the same log entry.
 
 use quoris_resp::Writer;
 
@@ -17,7 +17,7 @@ const VERIFY: Command = Command {
         "quoris.verify",
         Group::Server,
         "0.1.0",
-        "Has the replicas compare their states.",
+        "Starts a consistency check among the replicas.",
     )
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),
     run: Run::Write(verify),

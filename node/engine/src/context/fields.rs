@@ -1,4 +1,4 @@
-//! Hashes and sets as handlers see them: what has expired at the entry's time is not there.
+//! Access to hashes and sets that hides expired fields and members.
 
 use alloc::vec::Vec;
 
@@ -8,34 +8,34 @@ use crate::error::{Result, WRONG_TYPE};
 use crate::keyspace::{Collection, Entry, Key};
 use crate::types::{Element, Fields, Hash, Members, Set};
 
-/// How many expired parts a command that changes a collection removes besides those that it names, so
-/// that one which is written gets rid of them without any command becoming slow.
+/// Maximum number of additional expired elements that a write removes. This cleans up modified
+/// collections gradually without slowing any one command.
 const SWEPT_MAX: usize = 16;
 
-/// A collection of which parts can expire: fields of a hash, members of a set.
+/// A collection whose elements can have a TTL: hash fields and set members.
 pub trait Expiring: Collection {
-    /// The class of its events.
+    /// Class of its keyspace notifications.
     const CLASS: EventClass;
-    /// What is announced when parts have expired.
+    /// Name of the notification sent when elements expire.
     const EXPIRED: &'static str;
-    /// The command that removes parts.
+    /// The command that removes elements, used for replication.
     const REMOVE: &'static [u8];
 
-    /// Whether parts of it can expire.
+    /// Returns whether the collection uses the representation that supports TTLs.
     fn is_timed(&self) -> bool;
-    /// When the first part expires.
+    /// Returns the earliest expiration time of any element.
     fn earliest_ms(&self) -> Option<u64>;
-    /// When a part expires; the outer `None` if it is not there at this time.
+    /// Returns an element's expiration time. The outer `None` means it is missing or expired.
     fn deadline_ms(&self, part: &[u8], now_ms: u64) -> Option<Option<u64>>;
-    /// Sets or clears the deadline of a part that is there. `seed` is that of the shard's hashes.
+    /// Sets or clears the expiration time of an existing element. `seed` is the shard's hash seed.
     fn set_deadline(&mut self, part: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]);
-    /// Removes a part; false if there was none.
+    /// Removes an element and returns whether it existed.
     fn remove(&mut self, part: &[u8]) -> bool;
-    /// Removes a part if its deadline has come; true if it had.
+    /// Removes an element if it has expired, and returns whether it did.
     fn remove_if_expired(&mut self, part: &[u8], now_ms: u64) -> bool;
-    /// Removes up to `most` parts whose deadlines have come; returns how many.
+    /// Removes up to `limit` expired elements and returns their number.
     fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize;
-    /// The part whose deadline comes first, if it has come.
+    /// Returns the element with the earliest expiration time, if it has expired.
     fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>>;
 }
 
@@ -94,19 +94,19 @@ expiring!(
 );
 
 impl<'e> ReadCx<'e> {
-    /// The fields of the hash at a key.
+    /// Returns the unexpired fields of the hash at `key`.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn fields(&self, key: &Key<'_>) -> Result<Option<Fields<'e>>> {
         Ok(self.get::<Hash>(key)?.map(|hash| hash.at(self.expiry_ms())))
     }
 
-    /// The members of the set at a key.
+    /// Returns the unexpired members of the set at `key`.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn members(&self, key: &Key<'_>) -> Result<Option<Members<'e>>> {
         Ok(self.get::<Set>(key)?.map(|set| set.at(self.expiry_ms())))
@@ -114,18 +114,18 @@ impl<'e> ReadCx<'e> {
 }
 
 impl WriteCx<'_> {
-    /// The members of the set at a key.
+    /// Returns the unexpired members of the set at `key`.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn members(&self, key: &Key<'_>) -> Result<Option<Members<'_>>> {
         Ok(self.get::<Set>(key)?.map(|set| set.at(self.now_ms())))
     }
 
-    /// The hash at a key, to be changed: see [`WriteCx::parts_mut`].
+    /// Returns the hash at `key` for modification; see [`WriteCx::expiring_mut`].
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn hash_mut<'a>(
         &mut self,
@@ -135,10 +135,10 @@ impl WriteCx<'_> {
         self.parts_mut(key, named)
     }
 
-    /// The same, with an empty hash made where there is none.
+    /// Like [`WriteCx::hash_mut`], but creates an empty hash if the key is missing.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn hash_or_new<'a>(
         &mut self,
@@ -148,11 +148,11 @@ impl WriteCx<'_> {
         self.parts_or_new(key, named)
     }
 
-    /// The hash or set at a key, to be changed. None of the parts that are `named` has expired: those
-    /// that had are removed, and with them a collection that has become empty.
+    /// Returns the hash or set at `key` for modification. Expired elements among `named` are
+    /// removed first, and the key is deleted if that empties it.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn parts_mut<'a, T: Expiring>(
         &mut self,
@@ -167,14 +167,14 @@ impl WriteCx<'_> {
                 return self.get_mut::<T>(key);
             }
         }
-        let entry = self.keyspace.database_mut(self.db).get_mut(key).expect("it was just seen");
+        let entry = self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
-    /// The same, with an empty collection made where there is none.
+    /// Like [`WriteCx::expiring_mut`], but creates an empty collection if the key is missing.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn parts_or_new<'a, T: Expiring>(
         &mut self,
@@ -189,12 +189,12 @@ impl WriteCx<'_> {
                 return self.get_or_new::<T>(key);
             }
         }
-        let entry = self.keyspace.database_mut(self.db).get_mut(key).expect("it was just seen");
+        let entry = self.keyspace.database_mut(self.db).get_mut(key).expect("the key was just found");
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
 
-    /// Removes parts of the hash or set at a key that have expired: those that are `named`, and up to
-    /// `most` others. Returns how many; the collection goes too if nothing is left.
+    /// Removes the expired elements among `named`, and up to `limit` others, from the hash or set
+    /// at `key`. Deletes the key if it becomes empty. Returns the number removed.
     pub fn expire_parts<'a, T: Expiring>(
         &mut self,
         key: &Key<'_>,
@@ -213,7 +213,7 @@ impl WriteCx<'_> {
         });
         let mut removed = named.count();
         if tells {
-            // One by one they go in the same order as together.
+            // Removing them one at a time yields the same order as removing them together.
             let others = removed + most;
             while removed < others
                 && let Some(part) = parts.first_expired(now_ms)
@@ -235,8 +235,7 @@ impl WriteCx<'_> {
         removed
     }
 
-    /// Records that parts of the hash or set at a key have got deadlines, so that it will be looked at
-    /// in time.
+    /// Registers the collection at `key` for active expiration after elements were given a TTL.
     pub fn note_deadlines(&mut self, key: &Key<'_>) {
         self.keyspace.database_mut(self.db).note_deadlines(key);
     }

@@ -1,11 +1,12 @@
-//! What a handler may see and do.
+//! The API through which command handlers access the engine.
 //!
-//! A reading handler gets a [`ReadCx`], a writing one a [`WriteCx`]; both present the keyspace as
-//! the client knows it: a key that has expired at the entry's time is not there. A [`WriteCx`]
-//! deletes such a key as soon as something is to be stored in its place.
+//! Read handlers get a [`ReadCx`] and write handlers a [`WriteCx`]. Both hide keys that have
+//! expired at the log entry's time. A [`WriteCx`] also deletes an expired key before modifying or
+//! replacing it.
 //!
-//! Invariant: everything here is a function of the applied entries and the stamp, except that a
-//! [`ReadCx`] outside an entry carries the caller's clock and seed. That clock does not hide keys.
+//! Invariant: every result depends only on the applied entries and the stamp. The exception is a
+//! [`ReadCx`] outside the log, which carries the caller's clock and seed. That clock does not hide
+//! keys.
 
 mod fields;
 mod read;

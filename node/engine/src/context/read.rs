@@ -1,4 +1,4 @@
-//! The context of a handler that cannot change anything.
+//! The context of read-only command handlers.
 
 use core::cell::{Cell, RefCell};
 
@@ -10,7 +10,7 @@ use crate::rng::Rng;
 use crate::scripting::Scripting;
 use crate::settings::Settings;
 
-/// What a reading handler may see.
+/// The view of the engine available to a read-only handler.
 pub struct ReadCx<'e> {
     pub(crate) keyspace: &'e Keyspace,
     pub(crate) settings: &'e Settings,
@@ -22,13 +22,13 @@ pub struct ReadCx<'e> {
     pub(crate) version: u32,
     pub(crate) rng: RefCell<Rng>,
     pub(crate) lookups: &'e Lookups,
-    /// Whether it counts as a use of the keys.
+    /// Whether lookups update the keys' LRU/LFU metadata.
     pub(crate) touches: bool,
     /// Whether a script has called the command.
     pub(crate) in_script: bool,
 }
 
-/// How often reads found their key: local statistics, no part of the state.
+/// Keyspace hit and miss counters. They are local to the node and not replicated.
 #[derive(Debug, Default)]
 pub struct Lookups {
     /// `keyspace_hits`
@@ -38,7 +38,6 @@ pub struct Lookups {
 }
 
 impl Lookups {
-    /// Counts from zero again.
     pub fn reset(&self) {
         self.hits.set(0);
         self.misses.set(0);
@@ -46,7 +45,6 @@ impl Lookups {
 }
 
 impl<'e> ReadCx<'e> {
-    /// The number of the selected database.
     pub fn db(&self) -> u16 {
         self.db
     }
@@ -56,42 +54,41 @@ impl<'e> ReadCx<'e> {
         self.now_ms
     }
 
-    /// Whatever has a deadline at or before this time is hidden.
+    /// Keys and elements that expire at or before this time are hidden.
     pub fn expiry_ms(&self) -> u64 {
         self.expiry_ms
     }
 
-    /// The time from which the remaining lifetime of something visible is counted: before its
-    /// deadline, even if the reader's clock has passed that.
+    /// Returns the time from which to compute the TTL of a visible key or element. It is always
+    /// before `deadline_ms`, even if the reader's clock has passed that.
     pub fn now_before(&self, deadline_ms: u64) -> u64 {
         self.now_ms.min(deadline_ms.saturating_sub(1))
     }
 
-    /// Whether all who run this know a revision of the engine's behaviour: see [`crate::VERSION`].
+    /// Returns whether the behavior of engine `version` is enabled; see [`crate::version`].
     #[inline]
     pub fn knows(&self, version: u32) -> bool {
         self.version >= version
     }
 
-    /// Replicated settings.
     pub fn settings(&self) -> &'e Settings {
         self.settings
     }
 
-    /// The whole keyspace, for commands that walk it.
+    /// Returns the whole keyspace, for commands that iterate over it.
     pub fn keyspace(&self) -> &'e Keyspace {
         self.keyspace
     }
 
-    /// The selected database, for commands that walk it.
+    /// Returns the selected database, for commands that iterate over it.
     pub fn database(&self) -> &'e Database {
         self.keyspace.database(self.db)
     }
 
-    /// Slot and hash of a key that stands in `args`.
+    /// Returns argument `word` as a key with its slot and hash.
     #[inline]
     pub fn key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
-        debug_assert!(self.table.declares_key(args, word), "word {word} is not a declared key");
+        debug_assert!(self.table.declares_key(args, word), "argument {word} is not a declared key");
         let bytes = args.get(word);
         match args.prepared_for(bytes) {
             Some(ready) => Key { bytes, slot: ready.slot, hash: ready.hash },
@@ -99,17 +96,17 @@ impl<'e> ReadCx<'e> {
         }
     }
 
-    /// A random number below `bound`.
+    /// Returns a random number in `0..bound`.
     pub fn random_below(&self, bound: usize) -> usize {
         self.rng.borrow_mut().below(bound)
     }
 
-    /// Whether an entry exists as far as clients can tell.
+    /// Returns whether an entry is visible to clients, that is, not expired.
     pub fn is_live(&self, entry: &Entry) -> bool {
         entry.expire_at_ms().is_none_or(|at| at > self.expiry_ms)
     }
 
-    /// The entry of a key, unless it has expired. Counts as a use of the key.
+    /// Looks up an unexpired key, and updates the hit statistics and LRU/LFU metadata.
     #[inline]
     pub fn entry(&self, key: &Key<'_>) -> Option<&'e Entry> {
         let Some(entry) = self.peek(key) else {
@@ -123,7 +120,7 @@ impl<'e> ReadCx<'e> {
         Some(entry)
     }
 
-    /// The entry of a key, unless it has expired, for a command that does not use the value.
+    /// Looks up an unexpired key without updating statistics or LRU/LFU metadata.
     #[inline]
     pub fn peek(&self, key: &Key<'_>) -> Option<&'e Entry> {
         self.database().get(key).filter(|entry| self.is_live(entry))
@@ -134,26 +131,25 @@ impl<'e> ReadCx<'e> {
         Clock { now_ms: self.now_ms, track_frequency: self.settings.track_frequency }
     }
 
-    /// The seconds since an entry was used, where that is tracked.
+    /// Returns the seconds since an entry was last accessed. Not meaningful under an LFU policy.
     pub fn idle_seconds_of(&self, entry: &Entry) -> u32 {
         access::idle_seconds(entry.access(), self.now_ms)
     }
 
-    /// How often an entry is used, on the logarithmic scale of 0 to 255, where that is tracked.
+    /// Returns an entry's logarithmic LFU counter. Meaningful only under an LFU policy.
     pub fn frequency_of(&self, entry: &Entry) -> u8 {
         access::frequency(entry.access(), self.now_ms)
     }
 
-    /// The value of a key.
     #[inline]
     pub fn value(&self, key: &Key<'_>) -> Option<ValueRef<'e>> {
         self.entry(key).map(Entry::value)
     }
 
-    /// The string at a key.
+    /// Returns the string at `key`.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn string(&self, key: &Key<'_>) -> Result<Option<StringRef<'e>>> {
         match self.value(key) {
@@ -163,10 +159,10 @@ impl<'e> ReadCx<'e> {
         }
     }
 
-    /// The collection at a key.
+    /// Returns the collection at `key`.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     #[inline]
     pub fn get<T: Collection>(&self, key: &Key<'_>) -> Result<Option<&'e T>> {
         match self.value(key) {

@@ -1,4 +1,4 @@
-//! The context of a handler that runs inside an entry.
+//! The context of write command handlers, which run while a log entry is applied.
 
 use quoris_resp::Writer;
 
@@ -18,7 +18,7 @@ use crate::settings::Settings;
 use crate::types::Removed;
 use crate::version::RESOURCE_LIMITS;
 
-/// What a writing handler may see and do.
+/// The view of the engine available to a write handler.
 pub struct WriteCx<'e> {
     pub(crate) keyspace: &'e mut Keyspace,
     pub(crate) settings: &'e mut Settings,
@@ -36,13 +36,13 @@ pub struct WriteCx<'e> {
 }
 
 impl WriteCx<'_> {
-    /// The number of the selected database.
     pub fn db(&self) -> u16 {
         self.db
     }
 
-    /// The time that deadlines are compared with, in milliseconds since the Unix epoch. It equals
-    /// [`WriteCx::stamp_ms`], except in a [replay](crate::REPLAY), where it is 0 and nothing expires.
+    /// The time that expiration times are compared with, in milliseconds since the Unix epoch. It
+    /// equals [`WriteCx::stamp_ms`], except in a [replay](crate::REPLAY), where it is 0 and nothing
+    /// expires.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
@@ -58,28 +58,26 @@ impl WriteCx<'_> {
         self.now_ms != self.stamp_ms
     }
 
-    /// Whether all replicas know a revision of the engine's behaviour: see [`crate::VERSION`].
+    /// Returns whether this entry enables the behavior of engine `version`; see [`crate::version`].
     #[inline]
     pub fn knows(&self, version: u32) -> bool {
         self.version >= version
     }
 
-    /// Replicated settings.
     pub fn settings(&self) -> &Settings {
         self.settings
     }
 
-    /// Replicated settings, for the command that changes them.
     pub fn settings_mut(&mut self) -> &mut Settings {
         self.settings
     }
 
-    /// Announces that the replicated settings have changed.
+    /// Emits [`Effect::Settings`].
     pub(crate) fn settings_changed(&mut self) {
         self.effects.list.push(Effect::Settings);
     }
 
-    /// The keyspace, for commands that walk or replace whole databases.
+    /// Returns the keyspace, for commands that iterate over or replace whole databases.
     pub fn keyspace_mut(&mut self) -> &mut Keyspace {
         self.keyspace
     }
@@ -89,12 +87,12 @@ impl WriteCx<'_> {
         self.keyspace.hasher()
     }
 
-    /// The generator that the entry's stamp seeds.
+    /// Returns the generator seeded by the entry's stamp.
     pub fn rng(&mut self) -> &mut Rng {
         self.rng
     }
 
-    /// The same context on another database, whose number the caller has checked.
+    /// Returns a context for another database. The caller must have validated `db`.
     pub fn in_database(&mut self, db: u16) -> WriteCx<'_> {
         WriteCx {
             keyspace: self.keyspace,
@@ -112,10 +110,10 @@ impl WriteCx<'_> {
         }
     }
 
-    /// Slot and hash of a key that stands in `args`.
+    /// Returns argument `word` as a key with its slot and hash.
     #[inline]
     pub fn key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a> {
-        debug_assert!(self.table.declares_key(args, word), "word {word} is not a declared key");
+        debug_assert!(self.table.declares_key(args, word), "argument {word} is not a declared key");
         let bytes = args.get(word);
         match args.prepared_for(bytes) {
             Some(ready) => Key { bytes, slot: ready.slot, hash: ready.hash },
@@ -127,22 +125,21 @@ impl WriteCx<'_> {
         entry.expire_at_ms().is_none_or(|at| at > self.now_ms)
     }
 
-    /// The entry of a key, unless it has expired.
+    /// Looks up an unexpired key.
     #[inline]
     pub fn entry(&self, key: &Key<'_>) -> Option<&Entry> {
         self.keyspace.database(self.db).get(key).filter(|entry| self.is_live(entry))
     }
 
-    /// The value of a key.
     #[inline]
     pub fn value(&self, key: &Key<'_>) -> Option<ValueRef<'_>> {
         self.entry(key).map(Entry::value)
     }
 
-    /// The string at a key.
+    /// Returns the string at `key`.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn string(&self, key: &Key<'_>) -> Result<Option<StringRef<'_>>> {
         match self.value(key) {
             None => Ok(None),
@@ -151,10 +148,10 @@ impl WriteCx<'_> {
         }
     }
 
-    /// The collection at a key.
+    /// Returns the collection at `key`.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn get<T: Collection>(&self, key: &Key<'_>) -> Result<Option<&T>> {
         match self.value(key) {
             None => Ok(None),
@@ -162,10 +159,10 @@ impl WriteCx<'_> {
         }
     }
 
-    /// The collection at a key, to be changed.
+    /// Returns the collection at `key` for modification.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn get_mut<T: Collection>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>> {
         self.delete_if_expired(key);
         let clock = self.clock();
@@ -174,10 +171,11 @@ impl WriteCx<'_> {
         entry.collection_mut().map(Some).ok_or(WRONG_TYPE)
     }
 
-    /// The collection at a key, to be changed; an empty one is made where there is none.
+    /// Returns the collection at `key` for modification, creating an empty one if the key is
+    /// missing.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn get_or_new<T: Collection>(&mut self, key: &Key<'_>) -> Result<&mut T> {
         self.delete_if_expired(key);
         let (clock, interests, db) = (self.clock(), self.interests, self.db);
@@ -197,13 +195,12 @@ impl WriteCx<'_> {
         entry.collection_mut().ok_or(WRONG_TYPE)
     }
 
-    /// Stores a value under a key, whatever was there.
+    /// Stores a value, overwriting any existing one.
     pub fn put(&mut self, key: &Key<'_>, value: Value, expiry: Expiry) {
         self.store(key, Content::Owned(value), expiry);
     }
 
-    /// The same for a command that replaces the key as a whole, so that it is announced as new even
-    /// if there was one.
+    /// Like [`WriteCx::put`], but sends the `new` notification even if the key existed.
     pub fn put_anew(&mut self, key: &Key<'_>, value: Value, expiry: Expiry) {
         let replaces = self.entry(key).is_some();
         self.put(key, value, expiry);
@@ -212,29 +209,28 @@ impl WriteCx<'_> {
         }
     }
 
-    /// Stores a string under a key, whatever was there.
+    /// Stores a string, overwriting any existing value. Numeric strings get the integer encoding.
     #[inline]
     pub fn put_string(&mut self, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
         self.store(key, Content::String(StringRef::of(bytes)), expiry);
     }
 
-    /// Stores a string that stays bytes even if it is the text of an integer.
+    /// Stores a string without trying the integer encoding.
     pub fn put_text(&mut self, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
         self.store(key, Content::String(StringRef::Bytes(bytes)), expiry);
     }
 
-    /// Stores an integer under a key, whatever was there.
+    /// Stores an integer, overwriting any existing value.
     #[inline]
     pub fn put_integer(&mut self, key: &Key<'_>, integer: i64, expiry: Expiry) {
         self.store(key, Content::String(StringRef::Integer(integer)), expiry);
     }
 
-    /// The string at a key as bytes that can be changed, with zeros appended until it has at least
-    /// `len`; an empty one is made where there is none. The caller has checked `len` against the
-    /// limit on strings.
+    /// Returns the string at `key` for modification, zero-padded to at least `len` bytes. Creates
+    /// it if the key is missing. The caller must have checked `len` against `proto-max-bulk-len`.
     ///
     /// # Errors
-    /// `WRONGTYPE`.
+    /// Returns `WRONGTYPE` if the key holds another type.
     pub fn grow_string(&mut self, key: &Key<'_>, len: usize) -> Result<&mut [u8]> {
         if self.string(key)?.is_none() {
             self.put_text(key, b"", Expiry::Clear);
@@ -242,7 +238,7 @@ impl WriteCx<'_> {
             entry.mark_used(self.clock());
         }
         let database = self.keyspace.database_mut(self.db);
-        Ok(database.grow_string(key, len).expect("made if missing"))
+        Ok(database.grow_string(key, len).expect("the key was created above"))
     }
 
     /// [`WriteCx::grow_string`] for a length that the request chooses freely.
@@ -255,15 +251,14 @@ impl WriteCx<'_> {
         self.grow_string(key, len)
     }
 
-    /// Marks the string at a key as changed in place or not; `OBJECT ENCODING` can tell.
+    /// Sets whether `OBJECT ENCODING` reports the string as `raw` (modified in place).
     pub(crate) fn mark_raw(&mut self, key: &Key<'_>, raw: bool) {
         if let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key) {
             entry.set_raw(raw);
         }
     }
 
-    /// Makes a key look as if it had been used so long ago, or so often. What is not tracked here is
-    /// passed over.
+    /// Sets a key's idle time in seconds or its LFU counter, whichever the eviction policy tracks.
     pub(crate) fn mark_used(&mut self, key: &Key<'_>, idle: Option<u64>, frequency: Option<u8>) {
         let clock = self.clock();
         if let Some(entry) = self.keyspace.database_mut(self.db).get_mut(key)
@@ -273,61 +268,62 @@ impl WriteCx<'_> {
         }
     }
 
-    /// Whether a key never makes room for others.
+    /// Returns whether a key is exempt from eviction.
     pub(crate) fn is_blessed(&self, key: &Key<'_>) -> bool {
         let database = self.keyspace.database(self.db);
         database.blessed_len() > 0 && database.get(key).is_some_and(Entry::is_blessed)
     }
 
-    /// Says whether a key makes room for others; false if it was so before.
+    /// Sets whether a key is exempt from eviction. Returns whether the flag changed.
     pub(crate) fn bless(&mut self, key: &Key<'_>, blessed: bool) -> bool {
         self.keyspace.database_mut(self.db).bless(key, blessed)
     }
 
-    /// Makes a key live for ever; true if it would have expired.
+    /// Removes a key's TTL and returns whether it had one.
     pub fn persist(&mut self, key: &Key<'_>) -> bool {
         let expires = self.entry(key).is_some_and(|entry| entry.expire_at_ms().is_some());
         expires && self.set_expiry(key, None)
     }
 
-    /// A copy of the value of a key, and the expiry of the key.
+    /// Returns a deep copy of a key's value, and its expiration time.
     pub fn copy_of(&self, key: &Key<'_>) -> Option<(Value, Expiry)> {
         let entry = self.entry(key)?;
         let value = Rebuild::new(self.keyspace.hasher()).copy(entry.value());
         Some((value, entry.expire_at_ms().map_or(Expiry::Clear, Expiry::At)))
     }
 
-    /// Whether commands may touch the slot of a key. For what a leader proposes on its own account, and
-    /// which is late then; commands of clients are refused before they run.
+    /// Returns whether the key's slot is served. Internal commands proposed by the leader need this
+    /// check, because ownership may have changed since. Client commands are checked before they
+    /// run.
     pub(crate) fn serves(&self, key: &Key<'_>) -> bool {
         self.keyspace.slots().serves(key.slot)
     }
 
-    /// Removes all keys of a database, whose number the caller has checked.
+    /// Removes all keys of a database. The caller must have validated `db`.
     pub fn flush(&mut self, db: u16) {
         self.effects.changes += self.keyspace.database(db).len() as u64;
         self.keyspace.clear(db);
     }
 
-    /// Announces that a database, or all of them, was emptied or exchanged.
+    /// Emits [`Effect::Flushed`] for one database, or for all.
     pub fn flushed(&mut self, db: Option<u16>) {
         self.effects.changes += 1;
         self.effects.list.push(Effect::Flushed { db });
     }
 
-    /// Removes a key. False if there was none that clients could see.
+    /// Deletes a key. Returns false if it was missing or expired.
     pub fn remove(&mut self, key: &Key<'_>) -> bool {
         self.delete_if_expired(key);
         self.keyspace.delete(self.db, key)
     }
 
-    /// Drops what was taken out of a collection: at once, or where nobody waits for it.
+    /// Frees elements removed from a collection, deferring the work if they are large.
     #[inline]
     pub fn discard(&mut self, part: impl Removed) {
         self.keyspace.discard_part(part);
     }
 
-    /// Asks for the memory of some keys that are about to be removed.
+    /// Prefetches keys that are about to be deleted.
     pub(crate) fn prefetch(&self, keys: &[Key<'_>]) {
         let database = self.keyspace.database(self.db);
         keys.iter().for_each(|key| database.prefetch_table(key.slot));
@@ -342,7 +338,7 @@ impl WriteCx<'_> {
         self.keyspace.remove(self.db, key)
     }
 
-    /// Removes a key whose collection has become empty; true if it was.
+    /// Deletes the key if its collection is empty, and returns whether it did.
     pub fn remove_if_empty<T: Collection>(&mut self, key: &Key<'_>) -> bool {
         let value = self.keyspace.database(self.db).get(key).map(Entry::value);
         let empty = value.and_then(T::in_ref).is_some_and(Collection::is_empty);
@@ -355,7 +351,7 @@ impl WriteCx<'_> {
     /// Removes a key whose collection has become empty.
     pub fn remove_emptied(&mut self, key: &Key<'_>) {
         let existed = self.keyspace.delete(self.db, key);
-        assert!(existed, "it was just emptied");
+        assert!(existed, "an emptied key exists");
         self.notify(EventClass::Generic, "del", key);
     }
 
@@ -365,13 +361,13 @@ impl WriteCx<'_> {
         self.keyspace.database_mut(self.db).set_expiry(key, at_ms)
     }
 
-    /// Says that a command that can wait for its keys has found nothing in them. What it writes as
-    /// its reply is for those who may not wait.
+    /// Signals that a blocking command found no data. The reply that it writes is used only if the
+    /// client cannot block.
     pub fn found_nothing(&mut self) {
         self.effects.found_nothing = true;
     }
 
-    /// Records that the value of a key was changed, and announces it. To be called once per key
+    /// Records a modification of `key` and sends its keyspace notification. Call it once per key
     /// and change, after the change.
     #[inline]
     pub fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &'static str) {
@@ -383,10 +379,10 @@ impl WriteCx<'_> {
         self.notify(class, event, key);
     }
 
-    /// Runs a writing command.
+    /// Executes a write command.
     ///
     /// # Errors
-    /// The command's.
+    /// Returns the command's error.
     #[inline]
     pub(crate) fn run(
         &mut self,
@@ -401,29 +397,29 @@ impl WriteCx<'_> {
             return propagation::run(self, command, args, reply);
         }
         let Run::Write(handler) = command.run else {
-            unreachable!("an entry holds writing commands only");
+            unreachable!("a log entry contains only write commands");
         };
         handler(self, args, reply)
     }
 
-    /// Counts keys that were removed to make room.
+    /// Adds to the count of evicted keys.
     pub fn count_evicted(&mut self, keys: u64) {
         self.effects.evicted += keys;
     }
 
-    /// Records a change that nobody waits for and no `WATCH` or cache needs to know of.
+    /// Records a change that does not affect blocked clients, `WATCH` or client-side caches.
     pub fn changed_silently(&mut self) {
         self.effects.changes += 1;
     }
 
-    /// Lets those who wait for a key look again. To be called behind a silent change.
+    /// Wakes the clients blocked on `key`. Call it after [`WriteCx::changed_silently`].
     pub fn ready(&mut self, key: &Key<'_>) {
         if self.interests.touched {
             self.effects.list.push(Effect::Ready { db: self.db, key: key.bytes.to_vec() });
         }
     }
 
-    /// Announces something about a key without counting it as a change.
+    /// Sends a keyspace notification without counting a change.
     #[inline]
     pub fn notify(&mut self, class: EventClass, event: &'static str, key: &Key<'_>) {
         if self.interests.notifications {
@@ -431,7 +427,7 @@ impl WriteCx<'_> {
         }
     }
 
-    /// The time of the entry, and what is recorded of uses.
+    /// Returns the clock for LRU/LFU updates.
     #[inline]
     pub(crate) fn clock(&self) -> Clock {
         Clock { now_ms: self.stamp_ms, track_frequency: self.settings.track_frequency }
@@ -451,8 +447,7 @@ impl WriteCx<'_> {
         }
     }
 
-    /// Deletes the entry of a key that has expired, so that something new can take its place; true
-    /// if it had.
+    /// Deletes a key if it has expired (lazy expiration), and returns whether it did.
     #[inline]
     pub fn delete_if_expired(&mut self, key: &Key<'_>) -> bool {
         let database = self.keyspace.database(self.db);

@@ -1,4 +1,4 @@
-//! What the commands that change the libraries do to them.
+//! `FUNCTION LOAD`, `DELETE`, `FLUSH` and `RESTORE`: parsing and execution.
 
 use alloc::format;
 use alloc::string::String;
@@ -27,7 +27,7 @@ const TOO_LARGE: CommandError =
 /// Total size of the compressed libraries of a payload once expanded. LZF expands up to 88 times.
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
-/// What a client wants to be done to the libraries.
+/// A requested change to the function libraries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Change<'a> {
     Load { source: &'a [u8], replace: bool },
@@ -36,18 +36,18 @@ pub(crate) enum Change<'a> {
     Restore { payload: &'a [u8], policy: Policy },
 }
 
-/// What `FUNCTION RESTORE` does about libraries that are there.
+/// How `FUNCTION RESTORE` treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
-    /// They go.
+    /// Deletes all of them.
     Flush,
-    /// They must have other names.
+    /// Fails on a name collision.
     Append,
-    /// Those of the same name go.
+    /// Replaces those with the same name.
     Replace,
 }
 
-/// What a change answers.
+/// The reply to a successful change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// `OK`.
@@ -57,10 +57,10 @@ pub(crate) enum Answer {
 }
 
 impl<'a> Change<'a> {
-    /// The change that a request for `FUNCTION LOAD`, `DELETE`, `FLUSH` or `RESTORE` wants.
+    /// Parses a `FUNCTION LOAD`, `DELETE`, `FLUSH` or `RESTORE` request.
     ///
     /// # Errors
-    /// Redis's texts for options that there are not.
+    /// Returns Redis's error for an invalid option.
     pub(crate) fn of(args: &Args<'a>) -> Result<Self> {
         let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
         if is("load") {
@@ -114,10 +114,10 @@ impl<'a> Change<'a> {
 }
 
 impl Functions {
-    /// Makes a change, or part of it if it fails: to be called on a copy.
+    /// Applies a change. A failure can leave it partly applied, so call this on a copy.
     ///
     /// # Errors
-    /// Redis's texts for what cannot be done.
+    /// Returns Redis's error reply for the failed command.
     pub(crate) fn make(&mut self, change: Change<'_>, host: &mut dyn ScriptHost) -> Result<Answer> {
         match change {
             Change::Load { source, replace } => return self.load(source, replace, host),
@@ -171,7 +171,7 @@ impl Functions {
                 return Err(CommandError::text(format!("ERR Library {name} already exists")));
             }
         }
-        // Those that are to be replaced make room for each other's functions.
+        // Unlink all replaced libraries first, because a function may move between them.
         for library in restored.libraries() {
             self.unlink(&library.name);
         }
@@ -179,7 +179,7 @@ impl Functions {
     }
 }
 
-/// The libraries of a payload.
+/// Loads the libraries in a `FUNCTION DUMP` payload.
 fn read_payload(payload: &[u8], host: &mut dyn ScriptHost) -> Result<Functions> {
     let mut input = Input::new(unsealed(payload).map_err(|_| BAD_PAYLOAD)?);
     input.expansion_left = DECOMPRESSED_BYTES_MAX;

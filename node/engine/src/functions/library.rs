@@ -1,4 +1,4 @@
-//! One library: the line that names it, and the functions that it registers.
+//! A function library: its shebang line and the functions that it registers.
 //!
 //! Source: <https://redis.io/docs/latest/develop/programmability/functions-intro/>.
 
@@ -24,38 +24,35 @@ const NO_FUNCTIONS: CommandError = CommandError::fixed("ERR No functions registe
 /// A library that is loaded.
 #[derive(Clone, Debug)]
 pub(crate) struct Library {
-    /// Its name: letters, digits and underscores.
+    /// Letters, digits and underscores.
     pub name: String,
-    /// Its text, as the client sent it.
+    /// The source code as the client sent it.
     pub source: Rc<[u8]>,
-    /// What it registered, in order.
+    /// In registration order.
     pub functions: Vec<Function>,
 }
 
 /// A function of a library.
 #[derive(Clone, Debug)]
 pub(crate) struct Function {
-    /// Its name.
     pub name: String,
-    /// What the library says about it.
     pub description: Option<Vec<u8>>,
-    /// How it runs.
     pub script: Rc<Script>,
 }
 
-/// A text whose first line is understood: `#!lua name=library`.
+/// Library source with a parsed shebang line: `#!lua name=library`.
 pub(crate) struct Header<'a> {
     name: String,
     source: &'a [u8],
-    /// Where the first line ends.
+    /// Offset of the end of the shebang line.
     begin: usize,
 }
 
 impl<'a> Header<'a> {
-    /// Reads the first line.
+    /// Parses the shebang line.
     ///
     /// # Errors
-    /// Redis's texts for a line that is not understood.
+    /// Returns Redis's error for missing or invalid metadata.
     pub(crate) fn parse(source: &'a [u8]) -> Result<Self> {
         if !source.starts_with(b"#!") {
             return Err(NO_METADATA);
@@ -87,15 +84,14 @@ impl<'a> Header<'a> {
         Ok(Header { name, source, begin })
     }
 
-    /// The library's name.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Lets the library register its functions.
+    /// Compiles and runs the library so that it registers its functions.
     ///
     /// # Errors
-    /// Redis's texts around what the compiler or the library itself says.
+    /// Fails if compilation or registration fails, or if no function is registered.
     pub(crate) fn load(self, host: &mut dyn ScriptHost) -> Result<Library> {
         let source: Rc<[u8]> = self.source.into();
         let sha = Sha::of(&source);
@@ -133,7 +129,7 @@ fn check_engine(name: &[u8]) -> Result {
     Err(CommandError::text(format!("ERR Engine '{name}' not found")))
 }
 
-/// A function of this name is another library's.
+/// The error for a function name that another library already uses.
 pub(super) fn function_exists(name: &str) -> CommandError {
     CommandError::text(format!("ERR Function {name} already exists"))
 }

@@ -1,24 +1,23 @@
-//! Functions: what the engine keeps of the libraries that `FUNCTION LOAD` brings.
+//! Redis Functions: the libraries loaded by `FUNCTION LOAD`.
 //!
-//! A library is its text. Loading one means to run it once, in a world in which there is little but
-//! `redis.register_function`; what it registers is a function of that text, so the text is all that a
-//! snapshot, a digest and `FUNCTION DUMP` need. Libraries stand in the order of their names, and so
-//! `FUNCTION LIST` answers the same on every replica, whatever happened to which library when.
+//! Loading a library runs its source once, in an environment that offers little more than
+//! `redis.register_function`. The registered functions depend only on the source, so snapshots,
+//! digests and `FUNCTION DUMP` store nothing else. Libraries are ordered by name, which makes
+//! `FUNCTION LIST` identical on all replicas regardless of load order.
 //!
-//! A change ([`Change`]) is made to a copy and put in place when it has gone through as a whole; the
-//! copy shares the libraries, so it costs little.
+//! A [`Change`] is applied to a copy, which replaces the original only on success. The copy is
+//! cheap because it shares the libraries.
 //!
-//! # In a cluster of several shards
+//! # Clusters with several shards
 //!
-//! Every shard has the same libraries. The topology keeps them as a numbered record, and each shard's
-//! leader brings its shard up to it with [`Functions::adopt`]. Clients that know of shards send
-//! `FUNCTION LOAD` to all of them, as a Redis Cluster wants it, and must not be told that a library
-//! exists already only because the record was quicker than they were. Hence the two sets of names:
+//! All shards have the same libraries. The topology group stores them as a versioned record, and
+//! each shard's leader catches up with [`Functions::adopt`]. Cluster-aware clients send
+//! `FUNCTION LOAD` to every shard, as Redis Cluster requires. They must not get an "already exists"
+//! error just because the record arrived first. Two sets of names handle this:
 //!
 //! ```text
-//! unasked   libraries that came from elsewhere and that nobody has loaded here: an equal one that is
-//!           loaded is accepted once
-//! departed  libraries that somebody elsewhere deleted: to delete one here is accepted once
+//! preloaded   loaded through another shard: loading identical source here succeeds once
+//! predeleted  deleted through another shard: deleting it here succeeds once
 //! ```
 
 mod change;
@@ -37,52 +36,50 @@ pub use self::plan::FunctionPlan;
 use crate::error::Result;
 use crate::scripting::{Script, ScriptHost};
 
-/// How many names of departed libraries are remembered.
+/// Maximum number of names kept in `predeleted`.
 const DEPARTED_MAX: usize = 1000;
 
 /// The libraries of a shard.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Functions {
     libraries: BTreeMap<String, Rc<Library>>,
-    /// All functions by name, in lower case: their case does not matter.
+    /// All functions by lowercase name, since function names are case-insensitive.
     by_name: BTreeMap<String, Rc<Script>>,
-    /// Texts that a snapshot held, while there is no host that could load them.
+    /// Sources restored from a snapshot, waiting for a script host to load them.
     asleep: Vec<Vec<u8>>,
-    /// Which record of the cluster they are; 0 where there was none.
+    /// Version of the cluster-wide record, or 0 if none was adopted.
     version: u64,
     unasked: BTreeSet<String>,
     departed: BTreeSet<String>,
 }
 
 impl Functions {
-    /// The function with this name.
     pub(crate) fn find(&self, name: &[u8]) -> Option<&Rc<Script>> {
         let name = core::str::from_utf8(name).ok()?;
         self.by_name.get(&name.to_ascii_lowercase())
     }
 
-    /// All libraries, by name.
+    /// Iterates over the libraries in name order.
     pub(crate) fn libraries(&self) -> impl ExactSizeIterator<Item = &Library> {
         self.libraries.values().map(Rc::as_ref)
     }
 
-    /// How many functions there are.
     pub(crate) fn function_count(&self) -> usize {
         self.by_name.len()
     }
 
-    /// The texts of all libraries, in order.
+    /// Iterates over the source of all libraries, in order.
     pub(crate) fn sources(&self) -> impl Iterator<Item = &[u8]> {
         let awake = self.libraries.values().map(|library| &*library.source);
         awake.chain(self.asleep.iter().map(Vec::as_slice))
     }
 
-    /// Which record of the cluster they are.
+    /// Returns the version of the adopted cluster-wide record.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
-    /// About how many bytes they occupy beside the interpreter.
+    /// Estimates the memory used, excluding the Lua interpreter.
     pub(crate) fn bytes(&self) -> usize {
         let of_library = |library: &Rc<Library>| {
             let functions = library.functions.iter();
@@ -95,10 +92,10 @@ impl Functions {
         self.libraries.values().map(of_library).sum()
     }
 
-    /// Puts a library in place; `replaces` says whether one of this name may be there.
+    /// Installs a library, replacing any library with the same name.
     ///
     /// # Errors
-    /// That one of its functions is another library's. Nothing has changed then.
+    /// Fails without changes if another library already registers one of its function names.
     fn link(&mut self, library: Library) -> Result {
         let old = self.libraries.get(&library.name).cloned();
         let is_own = |key: &str| {
@@ -120,7 +117,7 @@ impl Functions {
         Ok(())
     }
 
-    /// Takes a library away; false if there is none of this name.
+    /// Removes a library and returns whether it existed.
     fn unlink(&mut self, name: &str) -> bool {
         let Some(library) = self.libraries.remove(name) else { return false };
         for function in &library.functions {
@@ -130,7 +127,8 @@ impl Functions {
         true
     }
 
-    /// The text of a library that nobody has asked for here.
+    /// Returns whether this exact library was loaded through another shard and not yet requested
+    /// here.
     fn is_unasked(&self, name: &str, source: &[u8]) -> bool {
         let same = self.libraries.get(name).is_some_and(|library| *library.source == *source);
         same && self.unasked.contains(name)
@@ -141,11 +139,12 @@ impl Functions {
         self.sources().eq(other.sources())
     }
 
-    /// Becomes the record of the cluster that has this number; false if it is that already, or a
-    /// later one. `is_ours` says whether this shard's clients brought it about.
+    /// Replaces the libraries with `version` of the cluster-wide record. Returns false if that
+    /// version or a later one is already installed. `is_ours` means that the change came from a
+    /// client of this shard.
     ///
     /// # Errors
-    /// That a library does not load. Nothing has changed then.
+    /// Fails without changes if a library does not load.
     pub(crate) fn adopt<'a>(
         &mut self,
         version: u64,
@@ -182,14 +181,14 @@ impl Functions {
         Ok(true)
     }
 
-    /// Forgets what the cluster has agreed upon, but for the libraries themselves.
+    /// Clears the cluster synchronization state but keeps the libraries.
     pub(crate) fn leave_cluster(&mut self) {
         self.version = 0;
         self.unasked.clear();
         self.departed.clear();
     }
 
-    /// Somebody has asked for these names here too.
+    /// Records that a client has now sent this shard the load or delete for these libraries.
     pub(crate) fn asked<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>) {
         for name in names.filter_map(|name| core::str::from_utf8(name).ok()) {
             self.unasked.remove(name);

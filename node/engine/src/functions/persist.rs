@@ -1,10 +1,10 @@
-//! What a snapshot says about functions.
+//! Snapshot format of function libraries.
 //!
 //! ```text
-//! 0xF5 source                    each library, as Redis writes it; in the order of their names
-//! quoris-functions-version       the number of the cluster's record, in decimal digits
-//! quoris-functions-unasked       a name
-//! quoris-functions-departed      a name
+//! 0xF5 source                    one per library, in Redis's format, ordered by name
+//! quoris-functions-version       version of the cluster-wide record, in decimal
+//! quoris-functions-unasked       one name in `preloaded`
+//! quoris-functions-departed      one name in `predeleted`
 //! ```
 
 use alloc::string::{String, ToString as _};
@@ -27,7 +27,7 @@ impl Functions {
         }
     }
 
-    /// Hands over what else there is to know.
+    /// Emits the cluster synchronization state as auxiliary fields.
     pub(crate) fn save_fields(&self, field: &mut dyn FnMut(&str, &[u8])) {
         if self.version > 0 {
             field(VERSION, self.version.to_string().as_bytes());
@@ -36,12 +36,12 @@ impl Functions {
         self.departed.iter().for_each(|name| field(DEPARTED, name.as_bytes()));
     }
 
-    /// Takes a field back; false if it is about something else.
+    /// Loads an auxiliary field. Returns false if the field is not about functions.
     ///
     /// # Errors
-    /// That it is not what [`Functions::save_fields`] writes.
+    /// Fails if the value is not in the format that [`Functions::save_fields`] writes.
     pub(crate) fn load_field(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
-        const BAD: RdbError = RdbError::Corrupt("field about functions");
+        const BAD: RdbError = RdbError::Corrupt("function metadata field");
         if !matches!(name, VERSION | UNASKED | DEPARTED) {
             return Ok(false);
         }
@@ -54,22 +54,22 @@ impl Functions {
         Ok(true)
     }
 
-    /// Takes a library back. It can be called once [`Functions::wake`] has been.
+    /// Queues a library from a snapshot. It becomes callable after [`Functions::load_pending`].
     pub(crate) fn restore(&mut self, source: &[u8]) {
         self.asleep.push(source.to_vec());
     }
 
-    /// Loads what [`Functions::restore`] has brought.
+    /// Loads the libraries queued by [`Functions::restore`].
     ///
     /// # Panics
-    /// If a library does not load that did when its entry was applied: without it this replica would
-    /// differ from the others.
+    /// Panics if a library fails to load. It loaded when its log entry was applied, so continuing
+    /// without it would make this replica diverge.
     pub(crate) fn wake(&mut self, host: &mut dyn ScriptHost) {
         let unasked = core::mem::take(&mut self.unasked);
         for source in core::mem::take(&mut self.asleep) {
             let loaded = Header::parse(&source).and_then(|header| header.load(host));
             let linked = loaded.and_then(|library| self.link(library));
-            linked.expect("a library that was loaded once loads again");
+            linked.expect("a previously loaded library must load again");
         }
         self.unasked = unasked;
     }

@@ -1,4 +1,4 @@
-//! What a change would come to, for a node whose cluster has to agree to it first.
+//! Dry runs of function changes, which a sharded cluster must first commit to the topology group.
 
 use alloc::vec::Vec;
 
@@ -9,25 +9,25 @@ use crate::command::Args;
 use crate::engine::Engine;
 use crate::error::Result;
 
-/// A change that can be made.
+/// The result of a successful dry run.
 #[derive(Debug)]
 pub struct FunctionPlan {
     answer: Answer,
-    /// The texts of all libraries after it; `None` if they stay as they are.
+    /// Source of all libraries after the change, or `None` if they are unchanged.
     pub sources: Option<Vec<Vec<u8>>>,
-    /// The names for which this shard had not been asked before, if they stay.
+    /// If the libraries are unchanged: the names whose load or delete this shard had not yet
+    /// received.
     pub asked: Vec<Vec<u8>>,
 }
 
 impl FunctionPlan {
-    /// Writes the reply.
     pub fn answer(&self, reply: &mut Writer<'_>) {
         self.answer.write(reply);
     }
 }
 
 impl Functions {
-    /// What `FUNCTION STATS` says of the engines of functions: the only one is Lua's.
+    /// Writes the `engines` section of `FUNCTION STATS`. Lua is the only engine.
     pub(crate) fn write_engines(&self, reply: &mut Writer<'_>) {
         reply.bulk(b"engines");
         reply.map(1);
@@ -50,15 +50,15 @@ impl Answer {
 }
 
 impl Engine {
-    /// Writes the part of `FUNCTION STATS` that counts.
+    /// Writes the `engines` section of `FUNCTION STATS`.
     pub fn write_function_engines(&self, reply: &mut Writer<'_>) {
         self.scripting.functions.write_engines(reply);
     }
 
-    /// What the request for a change of functions would come to; nothing changes.
+    /// Dry-runs a request that changes functions.
     ///
     /// # Errors
-    /// The client's mistake.
+    /// Returns the error reply that the request would produce.
     pub fn plan_functions(&self, args: &Args<'_>) -> Result<FunctionPlan> {
         let change = Change::of(args)?;
         let now = &self.scripting.functions;
@@ -74,10 +74,11 @@ impl Engine {
         Ok(FunctionPlan { answer, sources: None, asked })
     }
 
-    /// Whether the libraries load here that another engine has taken in, which has no host yet.
+    /// Checks that the libraries of `other`, which has no script host yet, load with this engine's
+    /// host.
     ///
     /// # Errors
-    /// Why one does not.
+    /// Returns the error of the first library that fails to load.
     pub fn check_functions_of(&self, other: &Engine) -> Result {
         let mut host = self.scripting.borrow_host()?;
         let mut trial = Functions::default();
@@ -86,27 +87,27 @@ impl Engine {
         })
     }
 
-    /// Forgets of which cluster this was the state: how many shards there were, and what they had
-    /// agreed upon.
+    /// Clears the state tied to the original cluster: the multi-shard flag, slot migration states
+    /// and function synchronization state.
     pub fn leave_cluster(&mut self) {
         self.settings.several_shards = false;
         self.keyspace.forget_moves();
         self.scripting.functions.leave_cluster();
     }
 
-    /// Which record of the cluster's functions this shard has.
+    /// Returns the version of the cluster-wide function record that this shard has adopted.
     pub fn function_version(&self) -> u64 {
         self.scripting.functions.version()
     }
 
-    /// Whether the requests for all these names have been noted, see [`FunctionPlan::asked`].
+    /// Returns whether the requests for all `names` were recorded; see [`FunctionPlan::requested`].
     pub fn have_been_asked(&self, names: &[Vec<u8>]) -> bool {
         let now = &self.scripting.functions;
         let is_open = |name: &str| now.unasked.contains(name) || now.departed.contains(name);
         !names.iter().any(|name| core::str::from_utf8(name).is_ok_and(is_open))
     }
 
-    /// The texts of all libraries.
+    /// Returns the source of all libraries.
     pub fn function_sources(&self) -> Vec<Vec<u8>> {
         self.scripting.functions.sources().map(<[u8]>::to_vec).collect()
     }

@@ -1,27 +1,27 @@
-//! When or how often an entry is used: 24 bits, for eviction.
+//! LRU and LFU metadata: 24 bits per entry, used for eviction.
 //!
 //! ```text
 //! LRU   seconds modulo 2^24 of the last use
 //! LFU   minutes modulo 2^16 of the last decay, then a logarithmic counter of 8 bits
 //! ```
 //!
-//! Reads count, and reads are not replicated. So this is the one thing in an entry that differs
-//! between replicas: it belongs to neither snapshot nor digest, and nothing that an entry of the
-//! log does may depend on it. The leader consults it to choose what to evict, and proposes that.
+//! Reads update the metadata and are not replicated, so it is the only part of an entry that
+//! differs between replicas. It is excluded from snapshots and digests, and applying a log entry
+//! must not depend on it. The leader uses it to select the keys whose eviction it proposes.
 //!
-//! The counter is Redis's: a use raises it with probability 1 / ((counter - 5) * 10 + 1), and every
-//! minute without use lowers it by one.
+//! The counter works as in Redis: an access increments it with probability 1 / ((counter - 5) * 10
+//! + 1), and each idle minute decrements it.
 
 use super::rank::Rank;
 
 /// All bits of a record.
 pub const MASK: u32 = (1 << 24) - 1;
 
-/// The counter of a new entry, so that it is not evicted before it had a chance.
+/// Initial LFU counter, which protects a new entry from immediate eviction.
 const COUNTER_START: u32 = 5;
 const LOG_FACTOR: u32 = 10;
 
-/// The time of a use, and which of the two records is kept.
+/// The time of an access, and whether LRU or LFU metadata is kept.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     /// Milliseconds since the Unix epoch.
@@ -31,7 +31,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The record of an entry made now.
+    /// Returns the metadata of a newly created entry.
     #[inline]
     pub fn fresh(self) -> u32 {
         if self.track_frequency {
@@ -41,7 +41,7 @@ impl Clock {
         }
     }
 
-    /// The record after a use.
+    /// Returns the metadata after an access.
     #[inline]
     pub fn used(self, record: u32) -> u32 {
         if !self.track_frequency {
@@ -51,19 +51,19 @@ impl Clock {
         minutes(self.now_ms) << 8 | raised(counter, self.now_ms ^ u64::from(record) << 32)
     }
 
-    /// How soon an entry with this record may go, as far as that can be told right after a use.
+    /// Returns the eviction rank of an entry that was just accessed.
     #[inline]
     pub(super) fn rank(self, record: u32) -> Rank {
         if self.track_frequency { Rank::of_frequency(record as u8) } else { Rank::default() }
     }
 
-    /// The record of an entry that was used so many seconds ago, or so often; `None` if that is not
-    /// what is recorded.
+    /// Builds the metadata for an explicit idle time or LFU counter. Returns `None` if the one that
+    /// the policy tracks is not given.
     pub fn as_if(self, idle_seconds: Option<u64>, frequency: Option<u8>) -> Option<u32> {
         if self.track_frequency {
             return frequency.map(|count| minutes(self.now_ms) << 8 | u32::from(count));
         }
-        // A time before all records is as long ago as a record can tell.
+        // The idle time saturates at the largest representable value.
         let idle = idle_seconds.map(|idle| u32::try_from(idle).unwrap_or(MASK).min(MASK));
         idle.map(|idle| seconds(self.now_ms).wrapping_sub(idle) & MASK)
     }
@@ -74,7 +74,7 @@ pub fn idle_seconds(record: u32, now_ms: u64) -> u32 {
     seconds(now_ms).wrapping_sub(record) & MASK
 }
 
-/// The counter, lowered by the minutes that have passed.
+/// Returns the LFU counter after decay.
 pub fn frequency(record: u32, now_ms: u64) -> u8 {
     let passed = minutes(now_ms).wrapping_sub(record >> 8) & 0xffff;
     (record & 0xff).saturating_sub(passed) as u8

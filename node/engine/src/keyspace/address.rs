@@ -1,13 +1,13 @@
-//! The address of an entry, with what can be known of it without reading it in the bits that no
-//! address uses.
+//! A tagged pointer to an entry. Its spare bits hold metadata that can be read without a cache miss
+//! on the entry.
 //!
 //! ```text
-//! alarm 16 │ address, a multiple of eight: 45 │ rank 3
+//! expiry hint 16 │ address, a multiple of eight: 45 │ eviction rank 3
 //! ```
 //!
-//! Processors of 64 bits give a program 48 bits of addresses, or 47. Those that could give more do
-//! so only to programs that ask for it by name, which an allocator does not. Entries are aligned to
-//! words, so the lowest three bits are free too.
+//! User-space addresses on 64-bit CPUs have 47 or 48 bits. Larger addresses are handed out only on
+//! explicit request, which allocators do not make. Entries are 8-byte aligned, so the lowest three
+//! bits are free too.
 
 use core::cell::Cell;
 use core::ptr::NonNull;
@@ -19,21 +19,21 @@ const ADDRESS_BITS: u32 = 48;
 const RANK: usize = 7;
 const ADDRESS: usize = ((1 << ADDRESS_BITS) - 1) & !RANK;
 
-/// Where an entry is, when it is due, and how soon it may go.
+/// A pointer to an entry, with its expiry hint and eviction rank.
 pub(super) struct Address(Cell<NonNull<u64>>);
 
 impl Address {
-    /// The address of an entry that lasts for ever and was just used.
+    /// Creates a pointer with no expiry hint and the rank of a just-accessed entry.
     #[inline]
     pub(super) fn new(at: NonNull<u64>) -> Self {
         assert!(
             at.addr().get() & !ADDRESS == 0,
-            "a program has 48 bits of addresses for its words"
+            "entry addresses must be 8-byte aligned and fit in 48 bits"
         );
         Address(Cell::new(at))
     }
 
-    /// Where the entry is.
+    /// Returns the pointer without its tags.
     #[inline]
     pub(super) fn get(&self) -> *mut u64 {
         self.0.get().as_ptr().map_addr(|bits| bits & ADDRESS)
@@ -54,7 +54,7 @@ impl Address {
         Rank((self.0.get().addr().get() & RANK) as u8)
     }
 
-    /// The entry may be shared: what it is and where it is stay as they are.
+    /// Takes `&self` because it changes neither the address nor the entry.
     #[inline]
     pub(super) fn set_rank(&self, rank: Rank) {
         if rank != self.rank() {
@@ -65,6 +65,6 @@ impl Address {
     #[inline]
     fn set(&self, others: usize) {
         let at = self.get().map_addr(|address| address | others);
-        self.0.set(NonNull::new(at).expect("nothing is allocated at zero"));
+        self.0.set(NonNull::new(at).expect("allocations are non-null"));
     }
 }

@@ -1,33 +1,33 @@
-//! When an entry is due, in the sixteen bits that its address leaves free.
+//! An approximate expiration time, stored in the 16 spare bits of an entry's pointer.
 //!
 //! ```text
-//! 0                                        it lasts for ever
-//! 1 │ far 1 │ steps modulo 2^14, 14 bits   a step is 128 ms, or 65.5 s if it is far
+//! 0                                        never expires
+//! 1 │ far 1 │ ticks modulo 2^14, 14 bits   a tick is 128 ms, or 65.5 s if far is set
 //! ```
 //!
-//! Whoever looks for expired entries goes through the addresses in a table, which lie side by side,
-//! and reads an entry only when its alarm rings: in the time that one entry takes to come out of
-//! memory, it has passed over dozens that are not due. No entry takes a byte more for it.
+//! Active expiration scans the contiguous pointers of a table and reads an entry only if its hint
+//! is due. It can skip dozens of entries in the time of one cache miss, at no extra memory cost.
 //!
-//! An alarm is a dial without a date: it rings again after 35 minutes (or 12 days). So it may ring
-//! in vain, and is then set anew, as far if there is long to go; and it may never be left alone for
-//! a whole round. Both is the business of [`Rings`], which knows since when all alarms were heard.
+//! A hint wraps around every 35 minutes (12 days if far), like a slot in a timer wheel. It can
+//! therefore be due too early; the scan then recomputes it, at the coarse resolution if the
+//! expiration is distant. No wraparound may go unnoticed either. [`ExpiryWindow`] handles this by
+//! covering the whole time since all hints were last checked.
 
-/// Bits that count steps.
+/// Number of bits that count ticks.
 const DIAL_BITS: u32 = 14;
 const DIAL: u64 = (1 << DIAL_BITS) - 1;
 const IS_SET: u16 = 1 << 15;
 const IS_FAR: u16 = 1 << 14;
-/// The length of a step, as a power of two in milliseconds.
+/// Base-2 logarithm of the tick length in milliseconds.
 const NEAR: u32 = 7;
 const FAR: u32 = 16;
 
-/// When an entry is due, so that it can be passed over until then.
+/// An approximate expiration time that lets scans skip an entry without reading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Alarm(pub(super) u16);
 
 impl Alarm {
-    /// The alarm of an entry that is due at this time, if at all.
+    /// Returns the fine-grained hint for an expiration time.
     #[inline]
     pub(super) fn at(due_ms: Option<u64>) -> Alarm {
         match due_ms {
@@ -36,7 +36,8 @@ impl Alarm {
         }
     }
 
-    /// The same for somebody who knows what time it is, so that it does not ring in vain.
+    /// Like [`ExpiryHint::at`], but uses the coarse resolution if the fine one would wrap around
+    /// first.
     pub(super) fn seen_from(now_ms: u64, due_ms: Option<u64>) -> Alarm {
         match due_ms {
             Some(at_ms) if at_ms.saturating_sub(now_ms) >> NEAR >= DIAL => {
@@ -47,14 +48,14 @@ impl Alarm {
     }
 }
 
-/// A span of time in which alarms may have rung.
+/// The time interval in which a scan treats hints as due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rings {
     near: Span,
     far: Span,
 }
 
-/// The same in steps of one length.
+/// An [`ExpiryWindow`] in ticks of one resolution.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     now: u64,
@@ -62,7 +63,7 @@ struct Span {
 }
 
 impl Rings {
-    /// The time from `since_ms`, before which nothing was due that still is, to `now_ms`.
+    /// Covers `since_ms..=now_ms`. No remaining entry may expire before `since_ms`.
     pub(super) fn between(since_ms: u64, now_ms: u64) -> Rings {
         let span = |step: u32| {
             let now = now_ms >> step;
@@ -71,7 +72,7 @@ impl Rings {
         Rings { near: span(NEAR), far: span(FAR) }
     }
 
-    /// When an alarm will ring next, if it has not rung in this time.
+    /// Returns `None` if the hint is due within the window, otherwise the next time it will be due.
     #[inline]
     pub(super) fn next_ms(&self, alarm: Alarm) -> Option<u64> {
         if alarm.0 & IS_SET == 0 {
@@ -97,7 +98,7 @@ mod tests {
             let start_ms = 1_700_000_000_000 + rng.below(1 << 40) as u64;
             let due_ms = start_ms + rng.below(span_ms) as u64;
             let (mut alarm, mut in_vain) = (Alarm::at(Some(due_ms)), 0);
-            // Somebody listens now and then, and remembers since when.
+            // Scan at random intervals and track the lower bound, as active expiration does.
             let (mut since_ms, mut now_ms) = (start_ms, start_ms);
             loop {
                 now_ms += 1 + rng.below(span_ms / 64) as u64;

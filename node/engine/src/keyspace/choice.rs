@@ -1,10 +1,9 @@
-//! Choosing a key at random.
+//! Deterministic selection of a random key.
 //!
-//! The choice has to be the same on all replicas, whatever their tables look like, so it goes by
-//! the order of the keys' hashes. To number all keys of a crowded slot in that order would take as
-//! long as it is crowded. So its order is cut into stretches of equal width, of which one is drawn,
-//! and then a key in it: hashes are spread so evenly that no key is more than some percent likelier
-//! than another.
+//! All replicas must select the same key whatever their table layout, so the selection follows key
+//! hash order. Sorting all keys of a large slot would take linear time. The hash space is instead
+//! split into equal ranges; one range is picked at random, then one key within it. Hashes are
+//! uniform enough that the bias is a few percent at most.
 
 use alloc::vec::Vec;
 
@@ -13,12 +12,12 @@ use super::key::KeyHasher;
 use super::layout::Entry;
 use super::table::{POSITION_BITS, SlotTable, position};
 
-/// A stretch holds as many keys on average, or up to twice as many.
+/// A hash range holds between this many and twice this many keys on average.
 const STRETCH_LEN: usize = 256;
 
 impl Database {
-    /// Draws a key from all that there are, and then one that is `wanted` from its neighbourhood;
-    /// none if none is wanted there. `below` returns a random number below its argument.
+    /// Picks a random hash range, then a random key in it that satisfies `wanted`. Returns `None`
+    /// if the range has no such key. `below(n)` must return a random number in `0..n`.
     pub fn choose(
         &self,
         hasher: &KeyHasher,
@@ -42,7 +41,7 @@ impl Database {
 }
 
 impl SlotTable {
-    /// The wanted entries from one position up to another, in no order, with their positions.
+    /// Returns the `wanted` entries with positions in `from..end`, unordered, with their positions.
     fn stretch(
         &self,
         from: u64,
@@ -74,7 +73,7 @@ mod tests {
     use crate::keyspace::{Content, Key, StringRef};
     use crate::rng::Rng;
 
-    /// A database with so many keys in one slot.
+    /// Builds a database with all keys in one slot.
     fn crowded(keys: impl Iterator<Item = usize>, hasher: &KeyHasher) -> Database {
         let mut database = Database::default();
         for n in keys {
@@ -98,11 +97,11 @@ mod tests {
                     looks += 1;
                     true
                 });
-                assert!(looks <= 2000, "{looks} looks in {len} keys");
+                assert!(looks <= 2000, "visited {looks} of {len} keys");
                 *chosen.entry(entry.expect("there are keys").key()).or_insert(0) += 1;
             }
-            assert_eq!(chosen.len(), len, "none is left out in fifteen rounds");
-            assert!(chosen.values().all(|&count| count < 45), "none comes three times as often");
+            assert_eq!(chosen.len(), len, "every key is selected at least once");
+            assert!(chosen.values().all(|&count| count < 45), "no key is selected three times as often as expected");
         }
     }
 
@@ -113,7 +112,7 @@ mod tests {
         let mut shrunk = crowded(0..5000, &hasher);
         for n in 600..5000 {
             let name = format!("{{tag}}{n}");
-            shrunk.remove(&Key::new(name.as_bytes(), &hasher), &hasher).expect("it is there");
+            shrunk.remove(&Key::new(name.as_bytes(), &hasher), &hasher).expect("the key exists");
         }
         for seed in 0..200 {
             let draw = |database: &Database| {

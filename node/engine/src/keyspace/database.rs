@@ -1,4 +1,4 @@
-//! One numbered database: a table per slot.
+//! A numbered database: one hash table per slot.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -18,72 +18,69 @@ use super::watch::Watch;
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::slots::Away;
 
-/// Slots are counted in groups, so that a key can be found by its number in few steps.
+/// Number of slots per group. Per-group key counts make finding the nth key fast.
 const GROUP_LEN: usize = 128;
 
 /// One numbered database.
 #[derive(Debug, Default)]
 pub struct Database {
-    /// Empty until the first key arrives, then one table per slot.
+    /// One table per slot, allocated when the first key is inserted.
     pub(super) slots: Vec<SlotTable>,
-    /// Keys of each group of [`GROUP_LEN`] slots.
+    /// Key count of each group of [`GROUP_LEN`] slots.
     groups: Vec<usize>,
-    /// Nothing in a slot is due before this: see [`super::due`]. Empty until something expires.
+    /// Per-slot lower bound on the next expiration; see [`super::active_expire`]. Allocated with
+    /// the first TTL.
     pub(super) due: Earliest,
     keys: usize,
     keys_expiring: usize,
     keys_blessed: usize,
-    /// Bytes that the entries occupy, collections excepted.
+    /// Memory used by entries, excluding the elements of collections.
     entry_bytes: usize,
-    /// Entries with the other mark are still to be saved; see [`super::saving`].
+    /// Entries whose mark differs from this one have not been saved yet; see [`super::saving`].
     pub(super) mark: bool,
-    /// Whoever has to know before an entry changes.
+    /// Present while a snapshot or slot migration must observe writes.
     pub(super) watch: Option<Box<Watch>>,
     /// The slots that are not served, if there are any.
     pub(super) away: Option<Arc<Away>>,
     pub(super) detached: Detached,
 }
 
-/// What stood under a key when it was written.
+/// The state of a key before it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Before {
-    /// Nothing.
     Missing,
-    /// An entry that had expired.
     Expired,
-    /// A value that clients could see.
     Live,
 }
 
 impl Database {
-    /// How many keys there are, expired ones included. What is arriving from another shard is not here
-    /// yet, for this and for all that follows, unless it says so.
+    /// Returns the number of keys, including expired ones. Like the other methods, it excludes keys
+    /// staged by a slot import unless stated otherwise.
     pub fn len(&self) -> usize {
         let Some(away) = &self.away else { return self.keys };
         self.keys - away.staged.iter().map(|slot| self.all_of_len(slot)).sum::<usize>()
     }
 
-    /// How many keys there are, those included that nobody sees yet.
+    /// Returns the number of keys, including staged ones.
     pub(crate) fn all_len(&self) -> usize {
         self.keys
     }
 
-    /// Whether there is no key.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// About how many keys have an expiry.
+    /// Returns the number of keys with a TTL. It is approximate during a slot migration.
     pub fn expiring_len(&self) -> usize {
         if self.away.is_none() { self.keys_expiring } else { self.keys_expiring.min(self.len()) }
     }
 
-    /// How many keys never make room for others.
+    /// Returns the number of keys that are exempt from eviction.
     pub fn blessed_len(&self) -> usize {
         self.keys_blessed
     }
 
-    /// Says whether a key makes room for others; false if it was so before, or is not there.
+    /// Sets whether a key is exempt from eviction. Returns false if it is missing or unchanged.
     pub(crate) fn bless(&mut self, key: &Key<'_>, blessed: bool) -> bool {
         if !blessed && self.keys_blessed == 0 {
             return false;
@@ -101,23 +98,23 @@ impl Database {
         if self.hides(slot) { 0 } else { self.all_of_len(slot) }
     }
 
-    /// How many keys a slot holds, even if nobody sees them yet.
+    /// Returns the number of keys in a slot, including staged ones.
     pub(crate) fn all_of_len(&self, slot: Slot) -> usize {
         self.slots.get(slot.index()).map_or(0, SlotTable::len)
     }
 
-    /// Whether a slot is arriving, so that nobody sees what is in it.
+    /// Returns whether a slot is being imported, which hides its keys from clients.
     #[inline]
     pub(super) fn hides(&self, slot: Slot) -> bool {
         self.away.as_ref().is_some_and(|away| away.staged.contains(slot))
     }
 
-    /// Bytes that entries occupy, without the insides of collections and without tables.
+    /// Returns the memory used by entries, excluding tables and the elements of collections.
     pub fn entry_bytes(&self) -> usize {
         self.entry_bytes
     }
 
-    /// Bytes that the tables occupy. Walks all slots.
+    /// Returns the memory used by the tables. Visits all slots.
     pub fn table_bytes(&self) -> usize {
         let tables: usize = self.slots.iter().map(SlotTable::allocated).sum();
         tables + self.due.allocated() + self.slots.capacity() * size_of::<SlotTable>()
@@ -131,8 +128,8 @@ impl Database {
         }
     }
 
-    /// Looks into the bucket of a hash, fetches the first entry there into the cache, and returns
-    /// it. Only the bucket is waited for, and the processor waits for several of them at once.
+    /// Prefetches and returns the first entry that may match `hash`, without comparing keys. Only
+    /// the bucket is read, and the CPU can overlap several such reads.
     #[inline]
     pub fn prefetch_entry(&self, slot: Slot, hash: u64) -> Option<&Entry> {
         let entry = self.slots.get(slot.index())?.part(hash).find(hash, |_| true)?;
@@ -140,13 +137,13 @@ impl Database {
         Some(entry)
     }
 
-    /// The entry of `key`.
     #[inline]
     pub fn get(&self, key: &Key<'_>) -> Option<&Entry> {
         self.slots.get(key.slot.index())?.find(key.hash, key.bytes)
     }
 
-    /// The entry of `key`, for changes that leave its expiry and its size alone.
+    /// Returns an entry for modification. The caller must not change its expiration time or
+    /// allocation size.
     #[inline]
     pub fn get_mut(&mut self, key: &Key<'_>) -> Option<&mut Entry> {
         let entry = self.slots.get_mut(key.slot.index())?.find_mut(key.hash, key.bytes)?;
@@ -156,8 +153,7 @@ impl Database {
         Some(entry)
     }
 
-    /// The entry of `key`, for changes that leave its expiry and its size alone; `make` makes one
-    /// where there is none.
+    /// Like [`Database::get_mut`], but inserts `make()` if the key is missing.
     #[inline]
     pub(super) fn get_or_insert(
         &mut self,
@@ -178,8 +174,8 @@ impl Database {
         }
     }
 
-    /// Stores a value under a key, whatever was there; an entry that has expired by the clock counts
-    /// as missing, its expiry included. What was replaced as a whole is returned.
+    /// Inserts or overwrites a key. An entry that has expired at `now_ms` is treated as missing, so
+    /// its TTL is not kept. Also returns the old entry if it was reallocated and must be freed.
     #[inline]
     pub(super) fn upsert(
         &mut self,
@@ -225,7 +221,7 @@ impl Database {
         (if expired { Before::Expired } else { Before::Live }, replaced)
     }
 
-    /// Adds an entry for a key that is not there.
+    /// Inserts an entry. The key must not exist.
     pub fn insert(&mut self, key: &Key<'_>, mut entry: Entry, hasher: &KeyHasher) -> &mut Entry {
         if self.slots.is_empty() {
             self.slots.resize_with(SLOT_COUNT, SlotTable::default);
@@ -244,7 +240,7 @@ impl Database {
         self.slots[key.slot.index()].insert(key.hash, entry, hasher)
     }
 
-    /// Takes an entry out.
+    /// Removes an entry and returns it.
     pub fn remove(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> Option<Entry> {
         let entry = self.unlink(key, hasher)?;
         if let Some(watch) = &mut self.watch {
@@ -253,8 +249,8 @@ impl Database {
         Some(entry)
     }
 
-    /// Removes an entry for good. Returns whether there was one, and what is left of it, to be
-    /// dropped.
+    /// Deletes an entry. Returns whether it existed, and the entry to free unless a snapshot kept
+    /// it.
     pub(super) fn delete(&mut self, key: &Key<'_>, hasher: &KeyHasher) -> (bool, Option<Entry>) {
         let Some(entry) = self.unlink(key, hasher) else { return (false, None) };
         let left = match &mut self.watch {
@@ -272,14 +268,14 @@ impl Database {
         Some(entry)
     }
 
-    /// Counts keys no more that were taken out of a slot.
+    /// Subtracts `keys` removed from `slot` from the key counts.
     #[inline]
     pub(super) fn uncount(&mut self, slot: Slot, keys: usize) {
         self.keys -= keys;
         self.groups[slot.index() / GROUP_LEN] -= keys;
     }
 
-    /// Counts an entry no more that was taken out: its expiry, its bytes, and whether it was blessed.
+    /// Subtracts a removed entry from the TTL, blessed and memory counters.
     #[inline]
     pub(super) fn forget(&mut self, entry: &Entry) {
         self.count_expiry(entry.expire_at_ms(), None);
@@ -299,7 +295,7 @@ impl Database {
         true
     }
 
-    /// The bytes of a string that is there, with zeros appended until there are at least `len`.
+    /// Returns an existing string for modification, zero-padded to at least `len` bytes.
     pub fn grow_string(&mut self, key: &Key<'_>, len: usize) -> Option<&mut [u8]> {
         let table = self.slots.get_mut(key.slot.index())?;
         let entry = table.find_mut(key.hash, key.bytes)?;
@@ -312,25 +308,25 @@ impl Database {
         Some(entry.grow_string(len))
     }
 
-    /// Whether no key has ever been here, so that there is nothing to drop.
+    /// Returns whether the slot tables were never allocated.
     pub(super) fn was_never_used(&self) -> bool {
         self.slots.is_empty()
     }
 
-    /// Counts a key whose expiry was another.
+    /// Updates the count of keys with a TTL after an expiration time changed.
     #[inline]
     fn count_expiry(&mut self, old: Option<u64>, new: Option<u64>) {
         self.keys_expiring =
             self.keys_expiring + usize::from(new.is_some()) - usize::from(old.is_some());
     }
 
-    /// The entries of a slot, in no order that anyone may rely on.
+    /// Iterates over the entries of a slot in unspecified order.
     pub fn slot(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
         let is_seen = !self.hides(slot);
         is_seen.then(|| self.all_of(slot)).into_iter().flatten()
     }
 
-    /// The same, even if nobody sees them yet.
+    /// Like [`Database::slot`], but includes staged entries.
     pub(crate) fn all_of(&self, slot: Slot) -> impl Iterator<Item = &Entry> {
         self.slots.get(slot.index()).into_iter().flat_map(SlotTable::iter)
     }
@@ -359,7 +355,7 @@ impl Database {
         seen.try_for_each(|(_, table)| table.walk(0, hasher, &mut |_, entry| each(entry)))
     }
 
-    /// All entries, those included that nobody sees yet, in no order that anyone may rely on.
+    /// Iterates over all entries, including staged ones, in unspecified order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.occupied().flat_map(|(_, table)| table.iter())
     }
@@ -375,8 +371,8 @@ impl Database {
         occupied.filter_map(|(at, table)| Some((Slot::new(at as u16)?, table)))
     }
 
-    /// The index of the slot that holds the key with this number, below [`Database::len`], if keys are
-    /// counted slot by slot.
+    /// Returns the slot that holds the key at `index`, counting slot by slot. `index` must be below
+    /// [`Database::len`].
     pub(super) fn slot_of_nth(&self, mut index: usize) -> Option<usize> {
         if self.away.as_ref().is_some_and(|away| !away.staged.is_empty()) {
             let mut seen = self.occupied().filter(|(slot, _)| !self.hides(*slot));
@@ -390,7 +386,7 @@ impl Database {
     }
 }
 
-/// False, and `index` becomes relative to what follows, if it is beyond `len`.
+/// Returns true if `index` is below `len`. Otherwise subtracts `len` from it.
 fn skip(index: &mut usize, len: usize) -> bool {
     let within = *index < len;
     if !within {

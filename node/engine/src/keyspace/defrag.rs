@@ -1,7 +1,8 @@
-//! Allocating every entry anew, so that an allocator which fills gaps first gets whole pages back.
+//! Active defragmentation: reallocates every entry, so that an allocator that fills gaps first can
+//! release whole pages.
 //!
-//! Invariant: nothing changes that a command, a snapshot or a digest can see. So each replica does it when
-//! it likes, and it does no harm to miss an entry or to meet one twice while tables change.
+//! Invariant: commands, snapshots and digests cannot observe it. Each replica therefore runs it
+//! independently, and missing or revisiting an entry while tables change is harmless.
 
 use super::Keyspace;
 use super::layout::Entry;
@@ -9,14 +10,14 @@ use super::value::ValueRef;
 use crate::inspect::memory_bytes;
 use crate::work::Work;
 
-/// A collection of more allocations or bytes stays where it is: it fills its pages by itself.
+/// Collections with more allocations or bytes are not moved, since they fill whole pages anyway.
 const PIECES_MAX: usize = 16;
 const BYTES_MAX: usize = 16 << 10;
 
-/// The work of one allocation and one release.
+/// Work units for one allocation and one deallocation.
 const UNITS_TO_MOVE: usize = 4;
 
-/// How far a walk over all entries has come.
+/// Position of an incremental defragmentation pass.
 #[derive(Debug, Default)]
 pub struct DefragPlace {
     db: usize,

@@ -1,10 +1,9 @@
-//! Emptying slots at once, however much is in them.
+//! Lazy deletion of whole slots, in time independent of their size.
 //!
-//! The tables are taken out of their database whole, and nobody can see what was in them any more. What
-//! is left to do has no hurry: every entry has to be looked at, because the database counts bytes and
-//! keys that expire, and has to be dropped. That goes on in steps ([`Keyspace::purge`]); until it has
-//! ended, these counts are too high, which no command that writes can observe. A snapshot that had
-//! begun before gets what it still needs.
+//! A slot's tables are detached from the database, which hides their keys immediately. Each entry
+//! must still be visited, to update the memory and TTL counters, and freed. [`Keyspace::purge`]
+//! does this incrementally. Until it finishes those counters are too high, which no write command
+//! can observe. A snapshot that was already in progress still receives the entries it needs.
 
 use alloc::vec::Vec;
 
@@ -19,19 +18,19 @@ use crate::slot::Slot;
 use crate::slots::SlotSet;
 use crate::work::Work;
 
-/// Entries that are dropped before anybody asks whether it is enough.
+/// Number of entries freed between checks of the work budget.
 const AT_ONCE: usize = 32;
 
 /// Tables whose entries are no longer in the database.
 #[derive(Debug, Default)]
 pub(super) struct Detached {
     tables: Vec<HashTable<Entry>>,
-    /// Those that the snapshot which is being written may still need.
+    /// Tables that the snapshot in progress may still need.
     unsaved: Vec<HashTable<Entry>>,
 }
 
 impl Detached {
-    /// Nobody needs what has been detached so far.
+    /// Marks all tables detached so far as not needed by a snapshot.
     pub(super) fn is_saved(&mut self) {
         self.tables.append(&mut self.unsaved);
     }
@@ -53,7 +52,7 @@ impl Database {
         tables.extend(table.into_tables());
     }
 
-    /// Drops entries that were detached; true if there are none left that can be dropped now.
+    /// Frees detached entries. Returns true if none remain that can be freed now.
     fn purge(&mut self, garbage: &mut Vec<Garbage>, work: &mut Work) -> bool {
         while let Some(table) = self.detached.tables.last_mut() {
             if work.is_over() {
@@ -72,8 +71,8 @@ impl Database {
         true
     }
 
-    /// Sets aside what a snapshot needs of one of the tables that were detached since it began. Returns
-    /// how many entries were looked at, and nothing if there was none.
+    /// Moves the unsaved entries of one detached table to the snapshot's pre-images. Returns the
+    /// number of entries visited, or `None` if there is no such table.
     pub(super) fn save_detached(&mut self) -> Option<usize> {
         let mut table = self.detached.unsaved.pop()?;
         let (len, mark) = (table.len(), self.mark);
@@ -88,7 +87,7 @@ impl Database {
         Some(len)
     }
 
-    /// Takes out one that a snapshot needs now.
+    /// Removes and returns a detached entry that the snapshot needs now.
     pub(super) fn take_detached(&mut self, key: &Key<'_>) -> Option<Entry> {
         let mut tables = self.detached.unsaved.iter_mut();
         let entry = tables.find_map(|table| {
@@ -101,15 +100,15 @@ impl Database {
 }
 
 impl Keyspace {
-    /// Empties some slots of all databases.
+    /// Empties `slots` in all databases.
     pub(crate) fn empty_slots(&mut self, slots: &SlotSet) {
         for database in &mut self.databases {
             slots.iter().for_each(|slot| database.detach(slot));
         }
     }
 
-    /// Goes on with dropping what was in slots that were emptied; true if that is done, or has to wait
-    /// for a snapshot.
+    /// Runs one step of freeing detached slots. Returns true if it is done or must wait for a
+    /// snapshot.
     pub(crate) fn purge(&mut self, work: &mut Work) -> bool {
         let Keyspace { databases, garbage, .. } = self;
         databases.iter_mut().all(|database| database.purge(garbage, work))

@@ -1,22 +1,22 @@
-//! Drawing keys of which some are to go.
+//! Key sampling for eviction.
 //!
-//! Unlike [`super::choice`], what is drawn may depend on how the tables look, because only the leader
-//! draws. So neighbours are taken together: hashes have shuffled them already.
+//! Unlike [`super::random_key`], the result may depend on table layout, because only the leader
+//! samples. Adjacent entries are taken together, since hashing has already randomized their order.
 
 use super::database::Database;
 use super::layout::Entry;
 use super::table::POSITION_BITS;
 use crate::slot::Slot;
 
-/// Where fewer than one key in so many expires, those that do are looked for.
+/// If fewer than one key in this many has a TTL, sampling skips slots without TTLs.
 const RARE: usize = 4;
-/// Slots that are passed over in about the time that one entry is looked at.
+/// Number of slots skipped per work unit.
 const SLOTS_PER_UNIT: usize = 16;
 
 impl Database {
-    /// Calls `each` with about `wanted` entries that lie together, or more if a slot is crowded, without
-    /// reading them: if only those that expire are wanted, there may be one among them of which only a
-    /// part does. Returns how much work that was. `below` returns a random number below its argument.
+    /// Calls `each` with about `wanted` adjacent entries (more if a slot is large) without reading
+    /// them, and returns the work units used. With `volatile_only`, the sample may include keys of
+    /// which only an element has a TTL. `below(n)` must return a random number in `0..n`.
     pub(crate) fn draw<'a>(
         &'a self,
         wanted: usize,
@@ -33,7 +33,7 @@ impl Database {
             let at = next % self.slots.len();
             next += 1;
             if is_rare && self.due.at(at) == u64::MAX {
-                // Nothing in it ever expires: on to the next slot where something does.
+                // No key in this slot has a TTL: skip to the next slot that has one.
                 let jump = self.due.next_due(at, u64::MAX - 1);
                 next = jump.map_or(next - at - 1 + self.slots.len(), |to| next - at - 1 + to);
                 seen += 1;

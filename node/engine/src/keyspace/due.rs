@@ -1,17 +1,17 @@
-//! Finding what is due: entries whose time has come, and hashes with fields whose time has.
+//! The index and scan behind active expiration of keys and of their elements.
 //!
 //! ```text
-//! database ── earliest of each slot ── slot ── earliest of each part ── part ── alarm of each entry
+//! database ── bound per slot ── slot ── bound per part ── part ── expiry hint per entry
 //! ```
 //!
-//! Each of these bounds is no later than what it stands for, so a search passes over whatever cannot
-//! be due, a part of a table at worst, and reads hardly an entry that is not. What it costs goes
-//! with what it finds, however many keys there are, in one slot or in all, and whenever the others
-//! expire. A bound may be too early after a key was removed or has got more time; then the next
-//! search puts it right.
+//! Each level holds a lower bound on the expiration times below it. A scan skips everything that
+//! cannot be due, examines at most one table part needlessly, and rarely reads an entry that has
+//! not expired. Its cost is proportional to what it finds, regardless of the number of keys, their
+//! distribution over slots and their other TTLs. A bound can be too early after a key is deleted or
+//! its TTL extended; the next scan corrects it.
 //!
-//! All of this is derived from the entries. It differs between replicas, and nothing that a client
-//! can observe depends on it.
+//! The index is derived from the entries. It differs between replicas, and no client-visible
+//! behavior depends on it.
 
 use alloc::vec::Vec;
 
@@ -27,50 +27,50 @@ use super::table::SlotTable;
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::work::Work;
 
-/// How many addresses are passed over in the time that one entry is looked at.
+/// Number of expiry hints checked per work unit.
 const PASSED_PER_UNIT: usize = 32;
 
-/// A key of so many bytes takes the room of another one, so that what is found stays small.
+/// Every this many bytes of a key count as one more result, which bounds the result size.
 const KEY_PIECE: usize = 1024;
 
-/// So many bytes of a key count as work. One that is longer cannot be found in pieces.
+/// At most this many bytes of a key are charged as work, because a key cannot be split across
+/// steps.
 const KEY_COUNTED: usize = 32 * 1024;
 
-/// Where a search goes on.
+/// Position of an expiration scan within a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DuePlace {
     slot: usize,
     part: usize,
 }
 
-/// A step of a search for what is due.
+/// State of one step of an expiration scan.
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
-    /// The time by which it is due, in milliseconds since the Unix epoch.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// How many more keys and fields may be found, about.
+    /// Approximate number of keys and fields that may still be found.
     pub room: usize,
-    /// What the step may do.
     pub work: &'a mut Work,
-    /// The keys that were found.
     pub found: Vec<Vec<u8>>,
-    /// Whether there was no room for all fields of a hash.
+    /// A hash had more expired fields than `remaining` allowed.
     pub leaves_fields: bool,
 }
 
 impl Database {
-    /// Whether an entry in a slot may have expired at `now_ms`. False is certain.
+    /// Returns whether an entry in `slot` may have expired at `now_ms`. There are no false
+    /// negatives.
     #[inline]
     pub fn may_have_expired(&self, slot: Slot, now_ms: u64) -> bool {
         self.due.at(slot.index()) <= now_ms
     }
 
-    /// Whether any entry may have expired at `now_ms`. False is certain.
+    /// Returns whether any entry may have expired at `now_ms`. There are no false negatives.
     pub(crate) fn may_have_any_expired(&self, now_ms: u64) -> bool {
         self.due.first() <= now_ms
     }
 
-    /// Records when the entry of a key is due, whose alarm is set to that.
+    /// Lowers the expiry bounds for a key whose hint was set to `due_ms`.
     #[inline]
     pub(super) fn note_due(&mut self, key: &Key<'_>, due_ms: Option<u64>) {
         let Some(at_ms) = due_ms else { return };
@@ -83,14 +83,14 @@ impl Database {
         }
     }
 
-    /// Records that fields of the hash at a key have got other deadlines.
+    /// Updates the hint and bounds of a key after the TTLs of its elements changed.
     pub fn note_deadlines(&mut self, key: &Key<'_>) {
         let due_ms = self.get_mut(key).and_then(Entry::wind);
         self.note_due(key, due_ms);
     }
 
-    /// Does a step of a search that begins at `place`, and moves that on. True if it has come to the
-    /// end, from where it begins anew.
+    /// Runs one scan step from `cursor` and advances it. Returns true, and resets the cursor, at
+    /// the end of the database.
     pub(crate) fn find_due(&mut self, place: &mut DuePlace, search: &mut Search<'_>) -> bool {
         while let Some(slot) = self.due.next_due(place.slot, search.now_ms) {
             if search.is_over() {
@@ -117,8 +117,8 @@ impl Database {
 }
 
 impl SlotTable {
-    /// Searches from a part on, and moves that on. Returns when the next entry is due, or nothing if
-    /// the step ended before all was searched.
+    /// Scans from `part` and advances it. Returns the new bound for the slot, or `None` if the step
+    /// ended first.
     fn find_due(
         &mut self,
         part: &mut usize,
@@ -148,8 +148,8 @@ impl Search<'_> {
         self.room == 0 || self.work.is_over()
     }
 
-    /// Searches a table in which nothing is due before `since_ms`. Returns when the next entry is
-    /// due, or nothing if there was no room for all that is due now.
+    /// Scans a table in which nothing expires before `since_ms`. Returns its new bound, or `None`
+    /// if the step ended first.
     fn look_into(&mut self, table: &mut HashTable<Entry>, since_ms: u64) -> Option<u64> {
         self.work.count(1 + table.len() / PASSED_PER_UNIT);
         let rings = Rings::between(since_ms, self.now_ms);
@@ -164,14 +164,15 @@ impl Search<'_> {
         Some(first_ms)
     }
 
-    /// Looks at an entry whose alarm has rung. Returns when it is due.
+    /// Reads an entry whose hint is due and collects it if it has expired. Returns its expiration
+    /// time, or `None` if the step must end.
     fn look_at(&mut self, entry: &mut Entry) -> Option<u64> {
         self.work.count(1);
         let due_ms = entry.due_ms();
         entry.set_alarm(Alarm::seen_from(self.now_ms, due_ms));
         let at_ms = due_ms.unwrap_or(u64::MAX);
         if at_ms <= self.now_ms {
-            // At least one is found by each step, or a search might never come to an end.
+            // Each step must find at least one key, or the scan might never finish.
             if self.room == 0 || self.work.is_over() && !self.found.is_empty() {
                 return None;
             }

@@ -1,4 +1,4 @@
-//! The search for what is due, against a plain map.
+//! Model tests of the expiration scan against a map.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -13,7 +13,7 @@ use crate::types::{Hash, HashLimits};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// A database, and when each of its keys expires.
+/// A database and a reference model of its expiration times.
 struct Pair {
     hasher: KeyHasher,
     database: Database,
@@ -47,8 +47,8 @@ impl Pair {
         assert_eq!(removed.is_some(), self.model.remove(name).is_some());
     }
 
-    /// Searches to the end in steps of so many keys and so much work. Returns what was found, and
-    /// the work that it took.
+    /// Runs a full scan in steps of `room` keys and `budget` units. Returns the keys found and the
+    /// total work.
     fn search(&mut self, room: usize, most: usize) -> (BTreeSet<String>, usize) {
         let (mut place, mut found, mut all) = (DuePlace::default(), BTreeSet::new(), 0);
         loop {
@@ -68,7 +68,7 @@ impl Pair {
             for key in step {
                 let name = String::from_utf8(key).expect("a readable key");
                 self.remove(&name);
-                assert!(found.insert(name), "what was removed is not found again");
+                assert!(found.insert(name), "a removed key is not found again");
             }
             if is_end {
                 return (found, all);
@@ -88,7 +88,7 @@ fn every_search_finds_what_a_plain_map_says() {
         let (mut pair, mut rng) = (Pair::new(), Rng::new(seed));
         for round in 0..60 {
             for _ in 0..300 {
-                // Some in one crowded slot, the others anywhere.
+                // Most keys share one slot; the rest are spread out.
                 let number = rng.below(4000);
                 let name =
                     if number % 4 == 0 { format!("k{number}") } else { format!("{{t}}{number}") };
@@ -102,7 +102,8 @@ fn every_search_finds_what_a_plain_map_says() {
                     _ => pair.set(&name, Some(at_ms)),
                 }
             }
-            // A leader that looks ten times a second, and one that has not led for a while.
+            // Intervals range from a leader's frequent scans to a node that has not been leader for
+            // a long time.
             pair.now_ms += rng.below(1 << (6 + (round * 7) % 26)) as u64;
             let expected = pair.due();
             let (found, _) = pair.search(1 + rng.below(50), 1 + rng.below(500));
@@ -113,7 +114,7 @@ fn every_search_finds_what_a_plain_map_says() {
     }
 }
 
-/// So many keys under one tag, each with its own deadline in the next hundred seconds.
+/// Creates `len` keys with one hash tag, expiring evenly over the next 100 seconds.
 fn crowded(len: u64) -> Pair {
     let mut pair = Pair::new();
     (0..len).for_each(|n| pair.set(&format!("{{t}}{n}"), Some(START_MS + 1 + n * 100_000 / len)));
@@ -139,7 +140,7 @@ fn searches_that_find_nothing_cost_next_to_nothing() {
     let mut pair = Pair::new();
     (0..100_000).for_each(|n| pair.set(&format!("{{t}}{n}"), Some(START_MS + 86_400_000 + n)));
     let mut work = 0;
-    // Six hours, ten times a second for a while and then now and again.
+    // Six hours in total: first every 100 ms, then every 10 s.
     for step in 0..4000 {
         pair.now_ms += if step < 2000 { 100 } else { 10_000 };
         work += pair.search(1000, 2000).1;

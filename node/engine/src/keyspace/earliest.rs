@@ -1,54 +1,52 @@
-//! The earliest of many times, and which of them have come.
+//! A tree of minimums over an array of timestamps.
 //!
 //! ```text
-//! top     ── the earliest of each thirty-two below
+//! top     ── the minimum of each 32 nodes below
 //!  …
-//! times   ── one for each place
+//! times   ── one per index
 //! ```
 //!
-//! To make a time earlier is one comparison, unless it is the earliest of its neighbours. To find
-//! the next place whose time has come costs a few steps, however many places there are.
+//! Lowering a time costs one comparison unless it becomes the minimum of its group. Finding the
+//! next index that is due takes logarithmic time.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// How many times one of the row above stands for.
+/// Number of children per node.
 const FAN: usize = 32;
 
-/// Times in milliseconds since the Unix epoch, by place.
+/// An array of times, in milliseconds since the Unix epoch, with fast minimum queries.
 #[derive(Debug, Default)]
 pub(super) struct Earliest {
-    /// The times first, then the rows above; the last has [`FAN`] at most. Empty if there is no
-    /// place.
+    /// The leaves first, then each level above. The last has at most [`FANOUT`] nodes.
     rows: Vec<Vec<u64>>,
 }
 
 impl Earliest {
-    /// `places` places that all have this time.
+    /// Creates `len` leaves that are all `at_ms`.
     pub(super) fn new(places: usize, at_ms: u64) -> Self {
         let mut earliest = Earliest { rows: vec![vec![at_ms; places]] };
         earliest.raise_top();
         earliest
     }
 
-    /// Whether there is no place.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// The time of a place; never if there is no such place.
+    /// Returns the time at `index`, or `u64::MAX` if it is out of range.
     #[inline]
     pub(super) fn at(&self, place: usize) -> u64 {
         self.rows.first().and_then(|times| times.get(place)).copied().unwrap_or(u64::MAX)
     }
 
-    /// The earliest of all.
+    /// Returns the minimum of all times.
     pub(super) fn first(&self) -> u64 {
         self.rows.last().map_or(u64::MAX, |top| least(top))
     }
 
-    /// Adds a place.
+    /// Appends a leaf.
     pub(super) fn push(&mut self, at_ms: u64) {
         let mut place = self.rows.first().map_or(0, Vec::len);
         let last = place;
@@ -62,7 +60,7 @@ impl Earliest {
         self.lower(last, at_ms);
     }
 
-    /// Gives a place this time unless it has an earlier one.
+    /// Sets the time at `index` to `at_ms` if that is earlier.
     #[inline]
     pub(super) fn lower(&mut self, mut place: usize, at_ms: u64) {
         for row in &mut self.rows {
@@ -74,7 +72,6 @@ impl Earliest {
         }
     }
 
-    /// Gives a place this time.
     pub(super) fn set(&mut self, mut place: usize, at_ms: u64) {
         self.rows[0][place] = at_ms;
         for above in 1..self.rows.len() {
@@ -85,7 +82,7 @@ impl Earliest {
         }
     }
 
-    /// The first place from `place` on whose time has come at `now_ms`.
+    /// Returns the first index from `index` on whose time is at most `now_ms`.
     pub(super) fn next_due(&self, mut place: usize, now_ms: u64) -> Option<usize> {
         let mut height = 0;
         loop {
@@ -107,12 +104,12 @@ impl Earliest {
         }
     }
 
-    /// The bytes that it occupies.
+    /// Returns the heap memory used, in bytes.
     pub(super) fn allocated(&self) -> usize {
         self.rows.iter().map(|row| row.capacity() * size_of::<u64>()).sum()
     }
 
-    /// Puts rows on top until the last one is short.
+    /// Adds levels until the top has at most [`FANOUT`] nodes.
     fn raise_top(&mut self) {
         while let Some(top) = self.rows.last()
             && top.len() > FAN

@@ -1,9 +1,8 @@
-//! What is no longer needed and takes long to free.
+//! Lazy freeing of large values.
 //!
-//! Freeing a collection of a million elements takes as long as a slow command does. So a big value
-//! is not dropped where it is removed: it is handed out with the effects of the entry, and whoever
-//! runs the engine drops it where nobody waits. The same goes for parts of a value that go on
-//! without them. No result depends on it.
+//! Freeing a collection of a million elements takes as long as a slow command. Large values, and
+//! large parts removed from a value, are therefore returned with the log entry's effects, and the
+//! caller drops them off the node thread. No result depends on this.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -13,10 +12,10 @@ use super::layout::Entry;
 use super::value::{StringRef, ValueRef};
 use crate::types::{PIECE_BYTES, Removed};
 
-/// Freeing as many pieces of memory takes about as long as handing them to somebody else is worth.
+/// Above this many allocations, handing a value off is cheaper than freeing it inline.
 const PIECES_MAX: usize = 512;
 
-/// Something big to drop.
+/// Removed data that is slow to free. Dropping it frees the memory.
 #[derive(Debug)]
 pub struct Garbage {
     _dropped: Dropped,
@@ -30,25 +29,24 @@ enum Dropped {
 }
 
 impl Garbage {
-    /// An entry that is no longer in the keyspace, if dropping it takes long; else it is dropped.
+    /// Wraps a removed entry if it is slow to free, otherwise drops it.
     pub(super) fn of_entry(entry: Entry) -> Option<Garbage> {
         is_big(entry.value()).then(|| Garbage { _dropped: Dropped::Entry { _entry: entry } })
     }
 
-    /// What was taken out of a value, if dropping it takes long; else it is dropped.
+    /// Wraps removed elements if they are slow to free, otherwise drops them.
     #[inline]
     pub(super) fn of_part(part: impl Removed) -> Option<Garbage> {
         let is_big = part.pieces() > PIECES_MAX;
         is_big.then(|| Garbage { _dropped: Dropped::Part { _part: Box::new(part) } })
     }
 
-    /// All that some databases held.
     pub(super) fn of_databases(databases: Vec<Database>) -> Garbage {
         Garbage { _dropped: Dropped::Databases { _databases: databases } }
     }
 }
 
-/// Whether dropping a value takes long.
+/// Returns whether a value is slow to free.
 #[inline]
 fn is_big(value: ValueRef<'_>) -> bool {
     let pieces = match value {

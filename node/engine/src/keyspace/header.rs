@@ -1,33 +1,27 @@
-//! The header word of an entry; [`super::layout`] draws it.
+//! The header word of an entry. See [`super::layout`] for a diagram.
 
 use super::access;
 
 /// Everything in an entry is aligned to and counted in words.
 pub(super) const WORD: usize = 8;
 
-/// The longest string that stands in its entry: what a length of 12 bits can count, less the room
-/// that rounding adds.
+/// Maximum length of an inline string: the 12-bit length limit, less the alignment padding.
 pub(super) const INLINE_MAX: usize = (1 << 12) - 1 - WORD;
 
-/// How an entry keeps its value. The numbers are in memory only.
+/// How an entry stores its value. The discriminants are never persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// A string behind the key.
+    /// A string stored after the key.
     Inline,
     /// An integer in the value word.
     Integer,
-    /// A string in a vector of its own.
+    /// A string in a separate allocation.
     Big,
-    /// A list.
     List,
-    /// A set.
     Set,
-    /// A sorted set.
     SortedSet,
-    /// A hash.
     Hash,
-    /// A stream.
     Stream,
 }
 
@@ -48,12 +42,12 @@ const ROOM: u32 = 52;
 const INLINE_MASK: u64 = (1 << 12) - 1;
 
 impl Header {
-    /// The header of an entry with an inline string and room for `room` bytes or a little more.
+    /// Returns the header for an inline string with at least `capacity` bytes.
     pub(super) fn inline(key_len: usize, room: usize, expires: bool) -> Header {
         let bare = Self::common(Kind::Inline, key_len, expires);
         let used = bare.key_offset() + key_len + room;
         let room = room + used.next_multiple_of(WORD) - used;
-        assert!(room as u64 <= INLINE_MASK, "longer strings are kept outside");
+        assert!(room as u64 <= INLINE_MASK, "inline capacity must fit in 12 bits");
         Header(bare.0 | (room as u64) << ROOM)
     }
 
@@ -84,7 +78,7 @@ impl Header {
         }
     }
 
-    /// Whether the key never makes room for others.
+    /// Returns whether the key is exempt from eviction.
     #[inline]
     pub(super) const fn is_blessed(self) -> bool {
         self.0 & BLESSED != 0
@@ -128,13 +122,13 @@ impl Header {
         (self.0 >> ROOM) as usize
     }
 
-    /// Whether a string of `len` bytes fits the room without wasting most of it.
+    /// Returns whether a string of `len` bytes fits inline without wasting most of the capacity.
     #[inline]
     pub(super) const fn fits(self, len: usize) -> bool {
         len <= self.room() && len * 2 + 40 >= self.room()
     }
 
-    /// Which of the two marks the entry has: see [`super::saving`].
+    /// Returns the snapshot mark; see [`super::saving`].
     #[inline]
     pub(super) const fn mark(self) -> bool {
         self.0 & MARK != 0
@@ -163,13 +157,12 @@ impl Header {
         Header(self.0 & !(INLINE_MASK << INLINE_LEN) | (len as u64) << INLINE_LEN)
     }
 
-    /// Where the value word is, for kinds that have one.
+    /// Returns the byte offset of the value word, for kinds that have one.
     #[inline]
     pub(super) const fn value_word_offset(self) -> usize {
         WORD * (1 + self.has_expiry() as usize + self.has_long_key() as usize)
     }
 
-    /// Where the key begins.
     #[inline]
     pub(super) const fn key_offset(self) -> usize {
         let has_word = self.0 & KIND != Kind::Inline as u64;

@@ -7,11 +7,9 @@ use crate::slot::Slot;
 /// A key of a request, hashed once.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
-    /// The key itself.
     pub bytes: &'a [u8],
-    /// Its slot.
     pub slot: Slot,
-    /// Its hash under the shard's seed.
+    /// Hash under the shard's seed.
     pub hash: u64,
 }
 
@@ -23,8 +21,8 @@ impl<'a> Key<'a> {
     }
 }
 
-/// SipHash-1-3 under a seed that is drawn once per cluster and replicated: a client cannot choose
-/// keys that collide, and every replica computes the same hash on every platform.
+/// SipHash-1-3 with a replicated seed that is generated once per cluster. Clients cannot craft
+/// colliding keys, and every replica computes the same hash on every platform.
 #[derive(Clone, Debug)]
 pub struct KeyHasher {
     seed: [u8; 16],
@@ -32,7 +30,6 @@ pub struct KeyHasher {
 }
 
 impl KeyHasher {
-    /// A hasher under `seed`.
     pub fn new(seed: [u8; 16]) -> Self {
         KeyHasher { seed, state: SipHasher13::new_with_key(&seed) }
     }
@@ -42,7 +39,6 @@ impl KeyHasher {
         self.seed
     }
 
-    /// The hash of some bytes.
     #[inline]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
         self.state.hash(bytes)

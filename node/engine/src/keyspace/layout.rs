@@ -1,4 +1,4 @@
-//! One key with its expiry and value, in one allocation.
+//! The memory layout of an entry: key, expiration time and value in one allocation.
 //!
 //! ```text
 //!  0      header word
@@ -6,24 +6,27 @@
 //! (8)     length of the key                                             only from 256 bytes on
 //! (8)     integer, or pointer to a collection or to a big string         unless the value is inline
 //!  …      key
-//!  …      inline value, then unused room up to a multiple of eight bytes
+//!  …      inline value, then spare capacity up to a multiple of eight bytes
 //!
 //! header, from the lowest bit:
 //!   kind 3 │ blessed 1 │ has expiry 1 │ long key 1 │ raw 1 │ mark 1 │ access 24 │ key length 8
-//!   │ length of the inline value 12 │ room for it 12
+//!   │ length of the inline value 12 │ inline capacity 12
 //! ```
 //!
-//! A table holds the 8-byte pointer, so a lookup costs one cache miss for the entry; its spare bits
-//! tell when the entry is due ([`super::alarm`]). A small value that is overwritten by one of about the same size stays where it is. A string that was
-//! changed in place is *raw*, as `OBJECT ENCODING` tells; one that grows beyond a few kilobytes
-//! moves into a vector of its own, which grows by doubling.
+//! A table holds only the 8-byte pointer, so a lookup costs one cache miss for the entry. The
+//! pointer's spare bits hold an approximate expiration time ([`super::expiry_hint`]). A small value
+//! is overwritten in place by one of similar size. A string that was modified in place is *raw* in
+//! `OBJECT ENCODING`. Once it grows beyond a few kilobytes it moves to a separate vector.
 //!
-//! This module is one of the two that may use `unsafe`. Its invariants: `Entry::at` owns an
-//! allocation of `Header::size` bytes aligned to eight that begins with a valid header; the words
-//! that the header announces are initialised, and so are key and value bytes; a pointer word owns a
-//! box of the type that the kind names. No reference to the header word is ever made, so that it
-//! may be written through a shared entry; hence an entry is `Send` but not `Sync`.
-#![allow(unsafe_code, reason = "this module is the layout of entries in memory")]
+//! This is one of the two modules that may use `unsafe`. Its invariants:
+//!
+//! - `Entry::at` owns an 8-byte-aligned allocation of `Header::size` bytes that starts with a valid
+//!   header.
+//! - The words that the header declares are initialized, and so are the key and value bytes.
+//! - A pointer word owns a box of the type that the kind names.
+//! - No reference to the header word is ever created, so it may be written through a shared entry.
+//!   An entry is therefore `Send` but not `Sync`.
+#![allow(unsafe_code, reason = "this module implements the raw memory layout of entries")]
 
 use alloc::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use alloc::boxed::Box;
@@ -40,10 +43,10 @@ use super::rank::Rank;
 use super::value::{Collection, Content, StringRef, StringValue, Value, ValueMut, ValueRef};
 use crate::types::{Hash, List, Set, SortedSet, Stream};
 
-/// What the expiry word holds for a key that lives for ever.
+/// Value of the expiry word for a key without a TTL.
 const NEVER: u64 = u64::MAX;
 
-/// Strings that grow in place are given double their length up to here, then move out.
+/// Up to this length, a growing string stays inline with doubled capacity.
 const GROW_INLINE_MAX: usize = INLINE_MAX / 2;
 
 /// One key with its expiry and value.
@@ -57,7 +60,6 @@ pub struct Entry {
 unsafe impl Send for Entry where Value: Send {}
 
 impl Entry {
-    /// An entry for `key`.
     pub fn new(key: &[u8], content: Content<'_>, expire_at_ms: Option<u64>) -> Self {
         let mut entry = match content {
             Content::String(StringRef::Integer(value)) => {
@@ -95,8 +97,8 @@ impl Entry {
         }
     }
 
-    /// An entry with an inline string and room for `room` bytes; a string that is too long for that
-    /// gets a vector.
+    /// Creates an entry with an inline string of the given capacity, or with a vector if `bytes` is
+    /// too long.
     fn with_bytes(key: &[u8], bytes: &[u8], room: usize, expires: bool) -> Self {
         if bytes.len() > INLINE_MAX {
             let bytes = Box::into_raw(Box::new(bytes.to_vec()));
@@ -111,13 +113,14 @@ impl Entry {
     fn with_word<T: Copy>(key: &[u8], kind: Kind, word: T, expires: bool) -> Self {
         const { assert!(size_of::<T>() == WORD && align_of::<T>() <= WORD) };
         let entry = Self::allocate(Header::word(kind, key.len(), expires), key);
-        // SAFETY: a kind that is not inline has a word at this place, of the size of `T`.
+        // SAFETY: every kind except `Inline` has a value word at this offset, and `T` is
+        // word-sized.
         unsafe { entry.value_word::<T>().write(word) };
         entry
     }
 
-    /// Allocates an entry and writes all but its value. The caller writes the value before anything
-    /// else happens.
+    /// Allocates an entry and initializes everything except its value, which the caller must write
+    /// before the entry is read or dropped.
     fn allocate(header: Header, key: &[u8]) -> Self {
         let layout = layout_of(header, key.len());
         // SAFETY: the size is at least that of the header.
@@ -146,7 +149,8 @@ impl Entry {
 
     #[inline]
     fn set_header(&self, header: Header) {
-        // SAFETY: as above; nobody holds a reference to this word, see the module's invariants.
+        // SAFETY: an entry begins with its header, and no reference to that word exists (module
+        // invariant).
         unsafe { self.at.get().write(header.0) }
     }
 
@@ -167,24 +171,23 @@ impl Entry {
         if !header.has_long_key() {
             return header.short_key_len();
         }
-        // SAFETY: the header announces this word.
+        // SAFETY: the long-key flag guarantees that this word exists.
         unsafe { self.at.get().add(1 + usize::from(header.has_expiry())).read() as usize }
     }
 
-    /// The key.
     #[inline]
     pub fn key(&self) -> &[u8] {
-        // SAFETY: the key's bytes are initialised and never written while the entry lives.
+        // SAFETY: the key's bytes are initialized and never written while the entry lives.
         unsafe { slice::from_raw_parts(self.byte(self.header().key_offset()), self.key_len()) }
     }
 
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// Returns the expiration time in milliseconds since the Unix epoch.
     #[inline]
     pub fn expire_at_ms(&self) -> Option<u64> {
         if !self.header().has_expiry() {
             return None;
         }
-        // SAFETY: the header announces this word.
+        // SAFETY: the expiry flag guarantees that this word exists.
         Some(unsafe { self.at.get().add(1).read() }).filter(|&at_ms| at_ms != NEVER)
     }
 
@@ -195,13 +198,13 @@ impl Entry {
             self.move_under(self.header().with_expiry());
         }
         if self.header().has_expiry() {
-            // SAFETY: the header announces this word.
+            // SAFETY: the expiry flag guarantees that this word exists.
             unsafe { self.at.get().add(1).write(expire_at_ms.unwrap_or(NEVER)) }
         }
         self.wind();
     }
 
-    /// Sets its alarm to when it is due, and returns that.
+    /// Recomputes the expiry hint and returns [`Entry::due_ms`].
     #[inline]
     pub(super) fn wind(&mut self) -> Option<u64> {
         let due_ms = self.due_ms();
@@ -209,7 +212,7 @@ impl Entry {
         due_ms
     }
 
-    /// When something has to be done about it: it expires, or the first of its fields does.
+    /// Returns the earliest expiration time of the key or any of its elements.
     #[inline]
     pub(super) fn due_ms(&self) -> Option<u64> {
         match (self.expire_at_ms(), self.earliest_deadline_ms()) {
@@ -218,19 +221,19 @@ impl Entry {
         }
     }
 
-    /// Tells when it is due, no later than it is, without looking at it.
+    /// Returns the expiry hint without reading the entry's memory.
     #[inline]
     pub(super) fn alarm(&self) -> Alarm {
         self.at.alarm()
     }
 
-    /// Whether it expires, or a part of it does, without looking at it.
+    /// Returns whether the key or an element has a TTL, without reading the entry's memory.
     #[inline]
     pub(super) fn has_alarm(&self) -> bool {
         self.alarm() != Alarm::at(None)
     }
 
-    /// Asks for its first bytes.
+    /// Prefetches the entry's first cache line.
     #[inline]
     pub(crate) fn prefetch(&self) {
         super::prefetch(self.at.get());
@@ -241,7 +244,8 @@ impl Entry {
         self.at.set_alarm(alarm);
     }
 
-    /// Moves the entry into a new allocation, and with `deeply` its collection too. Nothing else changes.
+    /// Moves the entry, and optionally its collection, to new allocations without changing its
+    /// contents.
     pub(super) fn reallocate(&mut self, deeply: bool) {
         let (expire_at_ms, rank) = (self.expire_at_ms(), self.rank());
         self.move_under(self.header());
@@ -260,21 +264,21 @@ impl Entry {
     }
 
     /// # Safety
-    /// The value word owns a box of `T`.
+    /// The value word must own a box of `T`.
     unsafe fn reallocate_box<T: Clone>(&mut self) {
-        // SAFETY: by the caller's promise; a box is laid out as the pointer that it was turned into.
+        // SAFETY: the caller guarantees the type, and a box has the layout of its raw pointer.
         let owned = unsafe { &mut *self.value_word::<Box<T>>() };
         drop(core::mem::replace(owned, Box::new(T::clone(owned))));
     }
 
-    /// Moves key and value into a new allocation, whose header differs by the word for the expiry at most.
+    /// Moves the key and value to a new allocation. `header` may differ only in the expiry flag.
     fn move_under(&mut self, header: Header) {
         let old = self.header();
         let new = Self::allocate(header, self.key());
         let value = old.value_word_offset();
         if old.kind() == Kind::Inline {
             let (from, to) = (self.inline_offset(), new.inline_offset());
-            // SAFETY: both have the same room, of which so many bytes are in use.
+            // SAFETY: both entries have the same inline capacity, which is at least `inline_len`.
             unsafe {
                 ptr::copy_nonoverlapping(self.byte(from), new.byte(to), old.inline_len());
             }
@@ -288,7 +292,7 @@ impl Entry {
         old.free();
     }
 
-    /// Gives the allocation back without dropping what the value word owns.
+    /// Deallocates the entry without dropping what the value word owns.
     fn free(self) {
         let layout = layout_of(self.header(), self.key_len());
         let at = self.at.get().cast();
@@ -297,13 +301,13 @@ impl Entry {
         unsafe { dealloc(at, layout) }
     }
 
-    /// When or how often the entry was used; see [`super::access`].
+    /// Returns the LRU/LFU metadata; see [`super::usage`].
     #[inline]
     pub fn access(&self) -> u32 {
         self.header().access()
     }
 
-    /// Records that it is made now.
+    /// Initializes the LRU/LFU metadata of a new entry.
     #[inline]
     pub fn mark_new(&self, clock: access::Clock) {
         let record = clock.fresh();
@@ -311,7 +315,7 @@ impl Entry {
         self.set_rank(clock.rank(record));
     }
 
-    /// Records that it is used now.
+    /// Records an access in the LRU/LFU metadata.
     #[inline]
     pub fn mark_used(&self, clock: access::Clock) {
         let record = clock.used(self.access());
@@ -319,7 +323,7 @@ impl Entry {
         self.set_rank(clock.rank(record));
     }
 
-    /// How soon it may go; see [`super::rank`].
+    /// Returns the eviction rank; see [`super::rank`].
     #[inline]
     pub(crate) fn rank(&self) -> Rank {
         self.at.rank()
@@ -330,7 +334,7 @@ impl Entry {
         self.at.set_rank(rank);
     }
 
-    /// Sets the record of its uses.
+    /// Sets the LRU/LFU metadata.
     #[inline]
     pub fn set_access(&self, record: u32) {
         let header = self.header();
@@ -339,7 +343,7 @@ impl Entry {
         }
     }
 
-    /// Bytes that the entry occupies, without the insides of collections.
+    /// Returns the memory used by the entry, excluding the elements of a collection.
     #[inline]
     pub fn allocated(&self) -> usize {
         let header = self.header();
@@ -358,7 +362,7 @@ impl Entry {
         header.size(self.key_len()) + outside
     }
 
-    /// What `OBJECT ENCODING` answers.
+    /// Returns the `OBJECT ENCODING` name.
     pub fn encoding(&self) -> &'static str {
         self.value().encoding(self.is_raw())
     }
@@ -373,24 +377,25 @@ impl Entry {
         self.set_header(self.header().with_raw(raw));
     }
 
-    /// Whether the key never makes room for others.
+    /// Returns whether the key is exempt from eviction.
     #[inline]
     pub fn is_blessed(&self) -> bool {
         self.header().is_blessed()
     }
 
-    /// Says whether it does. Whoever has it in a database tells that: see [`super::Database::bless`].
+    /// Sets the eviction exemption. For an entry in a database, use [`super::Database::bless`],
+    /// which keeps the count.
     pub(crate) fn set_blessed(&mut self, blessed: bool) {
         self.set_header(self.header().with_blessed(blessed));
     }
 
-    /// Which of the two marks it has; [`super::saving`] says what they are for.
+    /// Returns the snapshot mark; see [`super::saving`].
     #[inline]
     pub(super) fn mark(&self) -> bool {
         self.header().mark()
     }
 
-    /// Marks the entry, which changes nothing that anybody else can see.
+    /// Sets the snapshot mark. Takes `&self` because the mark is not observable state.
     #[inline]
     pub(super) fn set_mark(&self, mark: bool) {
         let header = self.header();
@@ -404,13 +409,13 @@ impl Entry {
         self.header().key_offset() + self.key_len()
     }
 
-    /// Writes an inline string, for which there is room.
+    /// Writes an inline string. Panics if it exceeds the capacity.
     #[inline]
     fn write_inline(&mut self, bytes: &[u8]) {
         let header = self.header();
-        assert!(header.kind() == Kind::Inline && bytes.len() <= header.room(), "it has room");
-        // SAFETY: the room begins here and is large enough; `bytes` cannot lie in it, because the
-        // entry is borrowed exclusively.
+        assert!(header.kind() == Kind::Inline && bytes.len() <= header.room(), "the string must fit inline");
+        // SAFETY: the inline area starts here and is large enough. `bytes` cannot overlap it,
+        // because the entry is borrowed exclusively.
         unsafe {
             let to = self.byte(self.inline_offset());
             ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len());
@@ -418,7 +423,6 @@ impl Entry {
         self.set_header(header.with_inline_len(bytes.len()).with_raw(false));
     }
 
-    /// The value.
     #[inline]
     pub fn value(&self) -> ValueRef<'_> {
         let header = self.header();
@@ -445,7 +449,7 @@ impl Entry {
         }
     }
 
-    /// The value, to be changed; a string is changed by [`Entry::grow_string`].
+    /// Returns the collection for modification. Strings are modified with [`Entry::grow_string`].
     #[inline]
     fn value_mut(&mut self) -> Option<ValueMut<'_>> {
         // SAFETY: as in `value`, with the entry borrowed exclusively.
@@ -461,7 +465,7 @@ impl Entry {
         }
     }
 
-    /// When the first field of a hash or member of a set expires.
+    /// Returns the earliest expiration time of any hash field or set member.
     #[inline]
     pub fn earliest_deadline_ms(&self) -> Option<u64> {
         match self.value() {
@@ -471,13 +475,13 @@ impl Entry {
         }
     }
 
-    /// The collection in it, if it is of this type.
+    /// Returns the collection if it has type `T`.
     #[inline]
     pub fn collection_mut<T: Collection>(&mut self) -> Option<&mut T> {
         T::in_value_mut(self.value_mut()?)
     }
 
-    /// Replaces the value, in place if it fits; otherwise what stood here is returned.
+    /// Replaces the value in place if it fits. Otherwise reallocates and returns the old entry.
     #[inline]
     pub(super) fn overwrite(&mut self, content: Content<'_>) -> Option<Entry> {
         let header = self.header();
@@ -496,7 +500,7 @@ impl Entry {
         None
     }
 
-    /// Replaces the value by moving into another allocation; returns the old one.
+    /// Replaces the value in a new allocation and returns the old entry.
     pub(super) fn rebuild(&mut self, content: Content<'_>) -> Entry {
         let mut new = Entry::new(self.key(), content, self.expire_at_ms());
         new.set_blessed(self.is_blessed());
@@ -505,7 +509,8 @@ impl Entry {
         core::mem::replace(self, new)
     }
 
-    /// The bytes of a string, with zeros appended until there are at least `len`. Marks it as raw.
+    /// Returns the string for modification, zero-padded to at least `len` bytes, and marks it as
+    /// raw.
     pub(super) fn grow_string(&mut self, len: usize) -> &mut [u8] {
         self.make_room(len);
         self.set_raw(true);
@@ -523,7 +528,8 @@ impl Entry {
         }
         let (old, new) = (header.inline_len(), header.inline_len().max(len));
         self.set_header(header.with_inline_len(new));
-        // SAFETY: room was made, and the bytes that join are initialised before the slice is made.
+        // SAFETY: the capacity was reserved above, and the new bytes are zeroed before the slice is
+        // created.
         unsafe {
             let from = self.byte(self.inline_offset());
             ptr::write_bytes(from.add(old), 0, new - old);
@@ -531,14 +537,14 @@ impl Entry {
         }
     }
 
-    /// Turns a string into bytes that can grow to `len`.
+    /// Converts the string to a byte representation that can grow to `len`.
     fn make_room(&mut self, len: usize) {
         let header = self.header();
         if header.kind() == Kind::Big || header.kind() == Kind::Inline && header.room() >= len {
             return;
         }
         let ValueRef::String(string) = self.value() else {
-            panic!("the caller knows that this is a string");
+            panic!("the value must be a string");
         };
         let needed = len.max(string.len());
         let expires = self.expire_at_ms().is_some();
@@ -557,7 +563,7 @@ impl Entry {
         *self = new;
     }
 
-    /// Takes the value out of an entry that is no longer needed.
+    /// Consumes the entry and returns its value.
     pub fn into_value(self) -> Value {
         // SAFETY: the kind says what the word owns; the entry is freed without dropping it.
         let value = unsafe {
@@ -584,11 +590,11 @@ impl Entry {
 }
 
 impl Entry {
-    /// A copy for whoever saves it. Of a big collection it takes an image only, so that it takes little
-    /// time: such a copy can be read in its order, and for nothing else.
+    /// Returns a copy for a snapshot. A large collection shares its storage with the original,
+    /// which is fast, but such a copy supports only iteration.
     pub(super) fn image(&self) -> Self {
         let header = self.header();
-        // What the copy will own, made before there is a copy that could be dropped without it.
+        // Copy the value first, so that a panic cannot drop an entry without one.
         // SAFETY: the kind says what the value word is.
         let word: Option<u64> = unsafe {
             match header.kind() {
@@ -603,7 +609,7 @@ impl Entry {
             }
         };
         let mut copy = Self::allocate(header, self.key());
-        // SAFETY: both have the same header, so the same words and the same room.
+        // SAFETY: both entries have the same header, hence the same words and inline capacity.
         unsafe {
             if let Some(word) = word {
                 copy.value_word::<u64>().write(word);
@@ -616,12 +622,12 @@ impl Entry {
         copy
     }
 
-    /// A pointer, as a word, to a copy of what the value word points to.
+    /// Boxes a copy of the value and returns the pointer as a word.
     ///
     /// # Safety
-    /// The value word owns a box of `T`.
+    /// The value word must own a box of `T`.
     unsafe fn copied<T>(&self, copy: fn(&T) -> T) -> u64 {
-        // SAFETY: by the caller's promise; it lives as long as the entry.
+        // SAFETY: the caller guarantees the type, and the box lives as long as the entry.
         let original = unsafe { &**self.value_word::<*const T>() };
         Box::into_raw(Box::new(copy(original))) as usize as u64
     }
@@ -657,7 +663,7 @@ impl fmt::Debug for Entry {
 
 fn layout_of(header: Header, key_len: usize) -> Layout {
     Layout::from_size_align(header.size(key_len), WORD)
-        .expect("a key is shorter than half the memory")
+        .expect("the entry size fits in isize")
 }
 
 #[cfg(test)]

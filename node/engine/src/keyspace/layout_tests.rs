@@ -1,4 +1,4 @@
-//! An entry against a plain model of it, under every change in every form.
+//! Model tests of [`Entry`] across all representations and mutations.
 
 use alloc::vec;
 
@@ -17,7 +17,7 @@ struct Model {
 fn check(entry: &Entry, model: &Model) {
     assert_eq!(entry.key(), model.key);
     assert_eq!(entry.expire_at_ms(), model.expire_at_ms);
-    let ValueRef::String(string) = entry.value() else { panic!("it is a string") };
+    let ValueRef::String(string) = entry.value() else { panic!("expected a string") };
     assert_eq!(string.to_vec(), model.string);
 }
 
@@ -60,7 +60,7 @@ fn change(entry: &mut Entry, model: &mut Model, rng: &mut Rng) {
             assert_eq!(grown, model.string);
             if let Some(last) = grown.last_mut() {
                 *last = 7;
-                *model.string.last_mut().expect("as long as the other") = 7;
+                *model.string.last_mut().expect("the model has the same length") = 7;
             }
             assert!(entry.is_raw());
         }
@@ -91,7 +91,7 @@ fn a_string_entry_holds_what_was_stored_last() {
                 Value::String(StringValue::Integer(value)) => {
                     assert_eq!(itoa::Buffer::new().format(value).as_bytes(), model.string);
                 }
-                other => panic!("it is a string, not {other:?}"),
+                other => panic!("expected a string, got {other:?}"),
             }
         }
     }
@@ -102,13 +102,13 @@ fn collections_are_owned_and_come_back_out() {
     for expire_at_ms in [None, Some(5)] {
         let mut entry = Entry::new(b"list", Content::Owned(List::empty()), expire_at_ms);
         entry.collection_mut::<List>().expect("it is a list").push(End::Back, b"element");
-        assert!(entry.collection_mut::<Set>().is_none(), "a list is no set");
+        assert!(entry.collection_mut::<Set>().is_none(), "a list must not downcast to a set");
         entry.set_expiry(Some(77));
         assert_eq!(entry.expire_at_ms(), Some(77));
-        let ValueRef::List(list) = entry.value() else { panic!("it is a list") };
+        let ValueRef::List(list) = entry.value() else { panic!("expected a list") };
         assert_eq!(list.len(), 1);
-        let Value::List(list) = entry.into_value() else { panic!("it is a list") };
-        assert_eq!(list.get(0).expect("there is one").to_vec(), b"element");
+        let Value::List(list) = entry.into_value() else { panic!("expected a list") };
+        assert_eq!(list.get(0).expect("the list has an element").to_vec(), b"element");
     }
     for value in [Set::empty(), SortedSet::empty(), Hash::empty()] {
         let mut entry = Entry::new(b"k", Content::Owned(value), None);
@@ -137,7 +137,7 @@ fn a_value_of_about_the_same_size_stays_in_place() {
     }
     let mut entry = Entry::new(b"key", Content::String(StringRef::Bytes(&[1; 1000])), None);
     entry.overwrite(Content::String(StringRef::Bytes(&[2; 10])));
-    assert!(entry.allocated() < 100, "room for a thousand bytes is given back");
+    assert!(entry.allocated() < 100, "excess capacity is released");
 }
 
 #[test]

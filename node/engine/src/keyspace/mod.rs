@@ -1,4 +1,4 @@
-//! Where keys live: one small hash table per slot, per numbered database.
+//! Key storage: one small hash table per slot in each numbered database.
 //!
 //! ```text
 //! Keyspace ── Database 0 ── slot 0     ── table of entries ── entry: key, expiry, value
@@ -7,11 +7,10 @@
 //!          └─ Database 1 …
 //! ```
 //!
-//! No table is ever big enough for its growth to be felt, counting and listing a slot is free, and
-//! migration, snapshots and digests go slot by slot.
+//! The tables stay small enough that resizing causes no noticeable pause. Counting or listing a
+//! slot needs no search, and migration, snapshots and digests work slot by slot.
 //!
-//! The keyspace knows nothing of time: whether an entry has expired is asked by its callers, who
-//! bring the time along.
+//! The keyspace has no clock. Callers pass in the time when they check for expiration.
 
 pub mod access;
 mod address;
@@ -59,19 +58,17 @@ use crate::types::Removed;
 /// Once an entry has this much garbage, further flushed databases are dropped at once.
 const GARBAGE_MAX: usize = 16;
 
-/// What becomes of a key's expiry when its value is replaced.
+/// What happens to a key's TTL when its value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// The key loses it.
     Clear,
-    /// The key keeps it.
     Keep,
-    /// The key gets this one, in milliseconds since the Unix epoch.
+    /// Sets this expiration time, in milliseconds since the Unix epoch.
     At(u64),
 }
 
 impl Expiry {
-    /// The expiry of a key that had none.
+    /// Returns the resulting expiration time for a key that had none.
     const fn at_ms(self) -> Option<u64> {
         match self {
             Expiry::At(at) => Some(at),
@@ -85,18 +82,18 @@ impl Expiry {
 pub struct Keyspace {
     hasher: KeyHasher,
     databases: Vec<Database>,
-    /// What is big and was removed since it was last taken.
+    /// Large values removed since the last `take_garbage`.
     garbage: Vec<Garbage>,
-    /// Databases that were emptied before they had been saved.
+    /// Flushed databases that the snapshot in progress still needs.
     cleared: Vec<Database>,
     /// Which slots are served.
     slots: SlotStates,
-    /// How often databases were emptied or exchanged.
+    /// Number of database flushes and swaps so far.
     upheavals: u64,
 }
 
 impl Keyspace {
-    /// `databases` empty databases, whose keys are hashed under `hasher`.
+    /// Creates `databases` empty databases.
     pub fn new(databases: u16, hasher: KeyHasher) -> Self {
         let databases = (0..databases).map(|_| Database::default()).collect();
         let (garbage, cleared, slots) = (Vec::new(), Vec::new(), SlotStates::default());
@@ -114,13 +111,12 @@ impl Keyspace {
         &self.hasher
     }
 
-    /// How many databases there are.
     pub fn database_count(&self) -> u16 {
         self.databases.len() as u16
     }
 
-    /// Makes sure that the database with this number exists, if only as an empty one. How many
-    /// there are beyond those that the settings allow is nobody's to see.
+    /// Creates database `number` if it does not exist. Databases beyond the `databases` setting are
+    /// not visible to clients.
     #[inline]
     pub(crate) fn make_room(&mut self, number: u16) {
         if number >= self.database_count() {
@@ -129,26 +125,25 @@ impl Keyspace {
         }
     }
 
-    /// The database with this number, which the caller has checked.
+    /// Panics if the database does not exist.
     #[inline]
     pub fn database(&self, number: u16) -> &Database {
         &self.databases[number as usize]
     }
 
-    /// The database with this number, which the caller has checked.
+    /// Panics if the database does not exist.
     #[inline]
     pub fn database_mut(&mut self, number: u16) -> &mut Database {
         &mut self.databases[number as usize]
     }
 
-    /// Exchanges two databases, while no slot is arriving.
+    /// Swaps two databases. No slot import may be in progress.
     pub fn swap(&mut self, one: u16, other: u16) {
         self.databases.swap(one as usize, other as usize);
         self.upheavals += 1;
     }
 
-    /// Stores a value under a key of a database, whatever was there; an entry that has expired by
-    /// the clock counts as missing.
+    /// Inserts or overwrites a key. An entry that has expired at `now_ms` is treated as missing.
     #[inline]
     pub fn upsert(
         &mut self,
@@ -167,8 +162,8 @@ impl Keyspace {
         before
     }
 
-    /// The entry of a key of a database, for changes that leave its expiry and its size alone;
-    /// `make` makes one where there is none.
+    /// Returns the entry for `key`, inserting `make()` if it is missing. The caller must not change
+    /// the entry's expiration time or allocation size.
     #[inline]
     pub fn get_or_insert(
         &mut self,
@@ -179,17 +174,17 @@ impl Keyspace {
         self.databases[db as usize].get_or_insert(key, &self.hasher, make)
     }
 
-    /// Adds an entry for a key that is not in a database.
+    /// Inserts an entry. The key must not exist.
     pub fn insert(&mut self, db: u16, key: &Key<'_>, entry: Entry) -> &mut Entry {
         self.databases[db as usize].insert(key, entry, &self.hasher)
     }
 
-    /// Takes an entry out of a database.
+    /// Removes an entry and returns it.
     pub fn remove(&mut self, db: u16, key: &Key<'_>) -> Option<Entry> {
         self.databases[db as usize].remove(key, &self.hasher)
     }
 
-    /// Removes an entry from a database for good; false if there is none.
+    /// Deletes an entry and returns whether it existed.
     pub fn delete(&mut self, db: u16, key: &Key<'_>) -> bool {
         let (existed, left) = self.databases[db as usize].delete(key, &self.hasher);
         if let Some(entry) = left {
@@ -198,19 +193,19 @@ impl Keyspace {
         existed
     }
 
-    /// Drops an entry that was taken out, at once or as garbage.
+    /// Frees a removed entry, or queues it as garbage if it is large.
     #[inline]
     pub fn discard(&mut self, entry: Entry) {
         self.garbage.extend(Garbage::of_entry(entry));
     }
 
-    /// Drops what was taken out of a value, at once or as garbage.
+    /// Frees elements removed from a value, or queues them as garbage if they are large.
     #[inline]
     pub fn discard_part(&mut self, part: impl Removed) {
         self.garbage.extend(Garbage::of_part(part));
     }
 
-    /// Removes everything from a database, but for what is arriving.
+    /// Removes all keys of a database, except those staged by a slot import.
     pub fn clear(&mut self, db: u16) {
         self.upheavals += 1;
         if self.is_any_staged() {
@@ -228,38 +223,38 @@ impl Keyspace {
         }
     }
 
-    /// What is big and was removed since this was last asked for.
+    /// Takes the garbage queued since the last call.
     #[inline]
     pub(crate) fn take_garbage(&mut self) -> Vec<Garbage> {
         core::mem::take(&mut self.garbage)
     }
 
-    /// All that there is, to be dropped.
     pub(crate) fn into_garbage(mut self) -> Garbage {
         self.databases.append(&mut self.cleared);
         Garbage::of_databases(self.databases)
     }
 
-    /// Begins to save all databases as they are now: see [`saving`].
+    /// Starts a point-in-time snapshot of all databases; see [`saving`].
     pub(crate) fn begin_saving(&mut self) {
         for (number, database) in (0..).zip(&mut self.databases) {
             database.begin_saving(number);
         }
     }
 
-    /// The databases that are being saved, wherever they are by now, and the hasher.
+    /// Returns the databases that the snapshot still has to save, including flushed ones, and the
+    /// hasher.
     pub(crate) fn being_saved(&mut self) -> (impl Iterator<Item = &mut Database>, &KeyHasher) {
         let databases = self.databases.iter_mut().chain(&mut self.cleared);
         (databases.filter(|database| database.saved_as().is_some()), &self.hasher)
     }
 
-    /// Lets go of the databases that were emptied and have been saved since.
+    /// Moves flushed databases that have been saved to the garbage queue.
     pub(crate) fn forget_cleared(&mut self) {
         let saved = self.cleared.extract_if(.., |database| database.saved_as().is_none());
         self.garbage.extend(saved.map(|database| Garbage::of_databases(alloc::vec![database])));
     }
 
-    /// Bytes that all entries and tables occupy, without the insides of collections.
+    /// Returns the memory used by entries and tables, excluding the elements of collections.
     pub fn used_bytes(&self) -> usize {
         self.databases.iter().map(|database| database.entry_bytes() + database.table_bytes()).sum()
     }

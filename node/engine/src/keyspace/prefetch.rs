@@ -1,14 +1,14 @@
-//! Asking the processor to fetch memory before it is needed.
+//! CPU prefetch hints.
 //!
-//! A lookup waits for memory three times: for the header of the slot's table, for the bucket, and
-//! for the entry; for a collection, that goes on inside. A pipeline of commands is therefore looked at in rounds, each of which only asks
-//! for what the next one reads; by the time a command runs, all of it is in the cache. A prefetch
-//! has no effect that a program can observe, so any address will do.
-#![allow(unsafe_code, reason = "prefetching is an intrinsic of the processor")]
+//! A lookup takes three dependent cache misses: the slot's table header, the bucket and the entry.
+//! Collections add more. Pipelined commands are therefore prefetched in rounds, each requesting the
+//! memory that the next round reads, so that everything is cached when a command runs. A prefetch
+//! has no observable effect, so any address is valid.
+#![allow(unsafe_code, reason = "prefetching needs CPU intrinsics")]
 
-/// Asks for the cache line at `address`.
+/// Prefetches the cache line at `address`.
 #[inline(always)]
-#[allow(clippy::inline_always, reason = "a call would cost as much as the wait")]
+#[allow(clippy::inline_always, reason = "a call would cost as much as the cache miss")]
 pub(crate) fn prefetch<T>(address: *const T) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY: a prefetch never faults and changes nothing, whatever the address is.
@@ -17,7 +17,7 @@ pub(crate) fn prefetch<T>(address: *const T) {
         _mm_prefetch::<_MM_HINT_T0>(address.cast());
     }
     #[cfg(all(target_arch = "aarch64", not(miri)))]
-    // SAFETY: as above.
+    // SAFETY: a prefetch never faults and changes nothing, whatever the address is.
     unsafe {
         core::arch::asm!("prfm pldl1keep, [{0}]", in(reg) address, options(nostack, readonly));
     }
@@ -25,7 +25,7 @@ pub(crate) fn prefetch<T>(address: *const T) {
     let _ = address;
 }
 
-/// Asks for all of an object.
+/// Prefetches every cache line of `object`.
 #[inline]
 pub(crate) fn prefetch_whole<T>(object: &T) {
     const LINE: usize = 64;
@@ -33,6 +33,6 @@ pub(crate) fn prefetch_whole<T>(object: &T) {
     for line in (0..size_of::<T>()).step_by(LINE) {
         prefetch(object.wrapping_add(line));
     }
-    // It need not begin where a line does.
+    // The object may not be aligned to a cache line.
     prefetch(object.wrapping_add(size_of::<T>() - 1));
 }

@@ -1,48 +1,46 @@
-//! How soon an entry may go when there is no room, in the three bits that its address leaves free.
+//! A 3-bit eviction rank, stored in the low bits of an entry's pointer.
 //!
-//! To find those that were used longest ago, the leader compares dozens of entries for each that goes.
-//! When an entry was used is written in it; to read that of so many takes longer than the write that
-//! needs the room. So a table also has a rank for each, side by side with the others', and only those
-//! that are about to go are read:
+//! To approximate LRU, the leader compares dozens of entries per victim. Reading the access time
+//! from each would take longer than the write that needs the memory. Ranks are contiguous in the
+//! table, so only likely victims have to be read. They age as in the CLOCK algorithm:
 //!
 //! ```text
-//! 0  used a moment ago       ─ a use leads back here
-//! …  everyone moves on when hardly any of the last rank is left among those that are looked at
-//! 7  may go
+//! 0  recently used; an access resets the rank to 0
+//! …  all sampled entries age when too few of them have the last rank
+//! 7  eviction candidate
 //! ```
 //!
-//! Where frequency counts, a rank stands for a range of the counter, as it was when somebody last looked.
+//! Under LFU, a rank represents a range of the counter as of its last update.
 //!
-//! A rank is a hint like the record of [`super::access`]: no replica but the leader asks for it, and it
-//! belongs to neither snapshot nor digest.
+//! Like the metadata in [`super::usage`], a rank is only a hint. Only the leader uses it, and it is
+//! excluded from snapshots and digests.
 
 use alloc::vec::Vec;
 
 use super::layout::Entry;
 
-/// How soon an entry may go: from 0, which is late, to [`Rank::LAST`].
+/// Eviction priority, from 0 (keep) to [`EvictionRank::LAST`] (evict first).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rank(pub(super) u8);
 
 impl Rank {
-    /// The rank of those that go.
+    /// The rank of eviction candidates.
     pub(crate) const LAST: Rank = Rank(7);
     const COUNT: usize = Rank::LAST.0 as usize + 1;
 
-    /// The rank of an entry that is used so often, on the scale of [`super::access`], where 5 is a new
-    /// one.
+    /// Maps an LFU counter (see [`super::usage`]; 5 for a new entry) to a rank.
     pub(crate) fn of_frequency(counter: u8) -> Rank {
         let higher = [5, 6, 7, 9, 14, 29, 79].into_iter().filter(|&most| counter > most).count();
         Rank(Rank::LAST.0 - higher as u8)
     }
 
-    /// The rank of the entry with this place among `count` that are ordered by who goes first.
+    /// Returns the rank for `position` among `count` entries sorted by eviction priority.
     pub(crate) fn of_place(place: usize, count: usize) -> Rank {
         Rank(Rank::LAST.0 - (place * Rank::COUNT / count) as u8)
     }
 }
 
-/// Keeps those of the last rank, after all have moved on until `wanted` of them have it.
+/// Ages the sample until at least `wanted` entries have the last rank, and retains only those.
 pub(crate) fn keep_last(drawn: &mut Vec<(u16, &Entry)>, wanted: usize) {
     let mut counts = [0; Rank::COUNT];
     for (_, entry) in &*drawn {

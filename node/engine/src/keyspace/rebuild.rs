@@ -1,8 +1,8 @@
-//! Makes collections in a given form and order, whatever the present limits are.
+//! Builds collections with a given encoding and element order, ignoring the current thresholds.
 //!
-//! A copy, and a value that comes back from a snapshot, must equal the original: elements in the
-//! same order, and the same encoding even if the thresholds have changed since, or if the
-//! collection had grown once and has shrunk again.
+//! A copied value, or one restored from a snapshot, must equal the original in element order and
+//! encoding. This must hold even if the thresholds have changed, or if the collection once outgrew
+//! them and then shrank.
 
 use alloc::boxed::Box;
 
@@ -14,7 +14,7 @@ use crate::types::{
     Element, Encoding, End, Hash, HashLimits, List, Set, SetLimits, SortedSet, SortedSetTuning,
 };
 
-/// Makes and fills collections.
+/// Creates and fills collections without converting their encoding.
 #[derive(Debug)]
 pub struct Rebuild {
     set_limits: SetLimits,
@@ -24,7 +24,7 @@ pub struct Rebuild {
 }
 
 impl Rebuild {
-    /// Collections whose members are hashed by `hasher`.
+    /// Creates a builder whose collections hash their members with `hasher`.
     pub fn new(hasher: &KeyHasher) -> Self {
         let boundless = Settings {
             hash_compact_entries: u32::MAX,
@@ -76,13 +76,13 @@ impl Rebuild {
         set.insert(member, &self.set_limits)
     }
 
-    /// Sets or clears the deadline of a member of a set.
+    /// Sets or clears the expiration time of a set member.
     pub fn let_expire(&self, set: &mut Set, member: &[u8], at_ms: Option<u64>) {
         set.set_deadline(member, at_ms, self.compact.hasher.seed());
     }
 
-    /// Adds a member behind those of a set; false if it is there already, which is only noticed if
-    /// the set is not packed.
+    /// Appends a member to a set. Returns false for a duplicate, which a packed set does not
+    /// detect.
     pub(crate) fn append(&self, set: &mut Set, member: Element<'_>) -> bool {
         set.append(member, &self.set_limits)
     }
@@ -98,7 +98,7 @@ impl Rebuild {
         hash
     }
 
-    /// Adds a field to a hash, and when it expires; false if it is there already.
+    /// Adds a field with an optional expiration time. Returns false if it already existed.
     pub fn set_field(
         &self,
         hash: &mut Hash,
@@ -115,13 +115,13 @@ impl Rebuild {
         set.insert(member, score, if compact { &self.compact } else { &self.big }).is_none()
     }
 
-    /// Adds a member behind those of a sorted set; false if it is there already, which is only
-    /// noticed if the set is big.
+    /// Appends a member to a sorted set. Returns false for a duplicate, which a compact sorted set
+    /// does not detect.
     pub(crate) fn rank_last(&self, set: &mut SortedSet, member: &[u8], score: f64) -> bool {
         set.append(member, score, &self.compact)
     }
 
-    /// A copy of which the original will not notice that it changes.
+    /// Returns an independent copy of a value.
     pub fn copy(&self, value: ValueRef<'_>) -> Value {
         match value {
             ValueRef::String(StringRef::Integer(value)) => {

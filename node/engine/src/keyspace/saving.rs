@@ -1,16 +1,15 @@
-//! Saving a database as it is at one moment, while it goes on changing.
+//! Point-in-time snapshots of a database that keeps changing (copy-on-write without `fork`).
 //!
-//! Every entry bears one of two marks. To begin, the database changes its own mark; so all entries
-//! that are there have the other one, which now says "not saved yet", and nobody has to be told.
-//! Then the entries are walked through, part by part, whenever there is time, and each gets the
-//! database's mark once it is saved. New ones are born with it, for they do not belong to that
-//! moment.
+//! Every entry has a one-bit mark. A snapshot starts by flipping the database's mark, which makes
+//! all existing entries "unsaved" in constant time. An incremental walk then saves the entries, one
+//! table part at a time, and gives each the database's mark. New entries start with that mark,
+//! because they are not part of the snapshot.
 //!
-//! Whoever is about to change an entry that is not saved yet sets it aside first: a copy, or the
-//! entry itself if it goes away. So every entry is saved once, as it was, and the price of a change
-//! is at most that of copying one entry. What was set aside waits in `aside` to be saved next.
+//! Before an unsaved entry is modified, its *pre-image* is kept: a copy, or the entry itself if it
+//! is being deleted. Every entry is therefore saved exactly once, as it was at the start, and a
+//! write pays for at most one copy. Pre-images are saved before the walk continues.
 //!
-//! When the walk has ended all entries have the database's mark, and the next one may begin.
+//! When the walk ends, all entries have the database's mark and the next snapshot can start.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -23,26 +22,25 @@ use super::value::{Content, ValueRef};
 use crate::inspect::memory_bytes;
 use crate::rdb::is_big;
 
-/// Entries that are asked for ahead of the one that is being saved.
+/// How many entries ahead of the walk to prefetch.
 const AHEAD: usize = 8;
-/// So many bytes of what was set aside are handed out at once …
+/// Pre-images are taken in batches of this many bytes …
 const ASIDE_BYTES: usize = 256 << 10;
-/// … or this share of them, so that they are saved as fast as any load sets them aside.
+/// … or of the total divided by this, so that saving keeps up with any write load.
 const ASIDE_SHARE: usize = 32;
 
-/// How far the saving of a database has come.
+/// Progress of a snapshot through one database.
 #[derive(Debug)]
 pub(super) struct Saving {
-    /// The number that the database had when it began.
+    /// The database's number when the snapshot started.
     number: u16,
-    /// The slot that is next, and the position in it.
+    /// The next slot to save, and the position within it.
     slot: usize,
     from: u64,
-    /// Entries that had to be saved before they changed.
     pub(super) aside: Aside,
 }
 
-/// Entries that are kept only until they are saved.
+/// Old versions of entries that were modified or deleted before the snapshot saved them.
 #[derive(Debug, Default)]
 pub(super) struct Aside {
     entries: Vec<Entry>,
@@ -63,7 +61,8 @@ impl Aside {
 }
 
 impl Entry {
-    /// What it costs to keep it aside. A big collection shares most with the one that has changed.
+    /// Returns the memory cost of keeping this entry as a pre-image. A large collection counts as
+    /// zero, because it shares most of its storage with the live value.
     pub(crate) fn unshared_bytes(&self) -> usize {
         let is_shared = !matches!(self.value(), ValueRef::String(_)) && is_big(self.value());
         if is_shared { 0 } else { memory_bytes(self) }
@@ -71,7 +70,7 @@ impl Entry {
 }
 
 impl Saving {
-    /// Keeps a copy of an entry that is about to change, unless it is saved.
+    /// Keeps a pre-image of an entry that is about to change, unless it is already saved.
     pub(super) fn keep(&mut self, entry: &Entry, mark: bool) {
         if entry.mark() != mark {
             self.aside.push(entry.image());
@@ -79,8 +78,8 @@ impl Saving {
         }
     }
 
-    /// Replaces an entry's value, and keeps the old one unless it is saved. What is needed no more is
-    /// returned.
+    /// Replaces an entry's value and keeps the old one if it is unsaved. Returns an old entry that
+    /// can be freed.
     pub(super) fn overwrite(
         &mut self,
         entry: &mut Entry,
@@ -95,7 +94,7 @@ impl Saving {
         self.keep_departed(replaced, mark)
     }
 
-    /// Keeps an entry that is no longer in the database; what is saved already comes back.
+    /// Keeps a deleted entry if it is unsaved, otherwise returns it to be freed.
     pub(super) fn keep_departed(&mut self, entry: Entry, mark: bool) -> Option<Entry> {
         if entry.mark() == mark {
             return Some(entry);
@@ -106,8 +105,8 @@ impl Saving {
 }
 
 impl Database {
-    /// From here on [`Database::save_part`] and [`Database::take_aside`] hand out everything that
-    /// is here now, as it is now.
+    /// Starts a snapshot. [`Database::save_part`] and [`Database::take_pre_images`] will yield
+    /// every current entry in its current state.
     pub(crate) fn begin_saving(&mut self, number: u16) {
         assert!(self.saving().is_none(), "one snapshot is taken at a time");
         self.mark = !self.mark;
@@ -115,14 +114,14 @@ impl Database {
         self.watched().saving = Some(Saving { number, slot: 0, from: 0, aside: Aside::default() });
     }
 
-    /// The number under which it is being saved, if it is.
+    /// Returns the database number recorded by the snapshot in progress, if any.
     pub(crate) fn saved_as(&self) -> Option<u16> {
         self.saving().map(|saving| saving.number)
     }
 
-    /// Calls `save` with the next entries that are not saved yet: those of one part of a slot. Where
-    /// it breaks, the entry counts as not saved, and the walk will come back to it. Returns how many
-    /// entries were looked at, and `None` if the walk is over.
+    /// Calls `save` with the unsaved entries of the next table part. If `save` breaks, that entry
+    /// stays unsaved and the next call revisits it. Returns the number of entries visited, or
+    /// `None` when the walk is complete.
     pub(crate) fn save_part(
         &mut self,
         save: &mut dyn FnMut(&Entry) -> ControlFlow<()>,
@@ -154,17 +153,15 @@ impl Database {
         self.save_detached()
     }
 
-    /// Whether entries were set aside that are still to be saved.
     pub(crate) fn has_aside(&self) -> bool {
         self.saving().is_some_and(|saving| !saving.aside.entries.is_empty())
     }
 
-    /// How much memory they take.
     pub(crate) fn aside_bytes(&self) -> usize {
         self.saving().map_or(0, |saving| saving.aside.bytes)
     }
 
-    /// Hands out some of the entries that changed before the walk came to them, as they were.
+    /// Passes a batch of pre-images to `take`.
     pub(crate) fn take_aside(&mut self, mut take: impl FnMut(Entry)) {
         let Some(Saving { aside, .. }) = self.saving_mut() else { return };
         let before = aside.bytes;
@@ -175,7 +172,7 @@ impl Database {
         }
     }
 
-    /// The same for one key.
+    /// Takes the pre-image of one key, also searching detached tables.
     pub(crate) fn take_aside_of(&mut self, key: &[u8], hasher: &KeyHasher) -> Option<Entry> {
         let aside = &mut self.saving_mut()?.aside;
         match aside.entries.iter().position(|entry| entry.key() == key) {
@@ -184,19 +181,18 @@ impl Database {
         }
     }
 
-    /// The entry of a key as it is to be saved, if it is still there and has not changed.
+    /// Returns the live entry of a key if it is unsaved, and hence unmodified.
     pub(crate) fn unsaved(&self, key: &[u8], hasher: &KeyHasher) -> Option<&Entry> {
         self.get(&Key::new(key, hasher)).filter(|entry| entry.mark() != self.mark)
     }
 
-    /// Notes that the entry of a key has been saved.
     pub(crate) fn saved(&self, key: &[u8], hasher: &KeyHasher) {
         if let Some(entry) = self.unsaved(key, hasher) {
             entry.set_mark(self.mark);
         }
     }
 
-    /// Everything has been saved.
+    /// Ends the snapshot after all entries were saved.
     pub(crate) fn end_saving(&mut self) {
         if let Some(watch) = &mut self.watch {
             watch.saving = None;

@@ -1,13 +1,12 @@
-//! SCAN: walking over a database in steps, while it changes.
+//! `SCAN`: cursor-based iteration over a database that may change between calls.
 //!
 //! ```text
-//! cursor, from the lowest bit: slot 14 │ first bits of the position in it 24
+//! cursor, from the lowest bit: slot 14 │ high bits of the position 24
 //! ```
 //!
-//! The slot is in the low bits, as cluster-aware clients know it from other servers. Many clients
-//! keep a cursor in a floating-point number, which is exact up to 2^53 and no further, so a cursor
-//! does not tell a whole position. Keys whose positions begin alike are not told apart by it: they
-//! are returned together.
+//! The slot is in the low bits, where cluster-aware clients expect it. Many clients store the
+//! cursor in a double, which is exact only up to 2^53, so it holds just a prefix of the position.
+//! Keys that share this prefix are returned in the same call.
 
 use core::ops::ControlFlow;
 
@@ -17,13 +16,13 @@ use super::layout::Entry;
 use super::table::POSITION_BITS;
 use crate::slot::{SLOT_COUNT, Slot};
 
-/// How many bits of a position a cursor leaves out.
+/// Number of low position bits that a cursor omits.
 const LEFT_OUT: u32 = POSITION_BITS - 24;
 
 impl Database {
-    /// Calls `each` with at least `count` entries from `cursor` on, and returns the cursor behind
-    /// them; 0 begins and ends a scan. An entry that is there during a whole scan is returned at
-    /// least once, however the tables change meanwhile.
+    /// Calls `each` with at least `count` entries starting at `cursor`, and returns the next
+    /// cursor. Cursor 0 starts and ends a scan. An entry that exists during the whole scan is
+    /// returned at least once, however the tables change.
     pub fn scan<'a>(
         &'a self,
         cursor: u64,
@@ -42,8 +41,8 @@ impl Database {
         0
     }
 
-    /// The same within one slot, with places in it for cursors: calls `each` with entries until none
-    /// are `left` to be asked for, and returns where to go on if there are more.
+    /// Scans one slot from the position prefix `from`, decrementing `left` for each entry. Returns
+    /// the prefix to continue from if entries remain.
     pub fn scan_slot<'a>(
         &'a self,
         slot: usize,
@@ -53,7 +52,7 @@ impl Database {
         each: &mut dyn FnMut(&'a Entry),
     ) -> Option<u64> {
         let (mut last, mut next) = (None, None);
-        // No cursor of ours has more bits.
+        // Mask off bits that no valid cursor has.
         let from = (from << LEFT_OUT) & ((1 << POSITION_BITS) - 1);
         if Slot::new(slot as u16).is_some_and(|slot| self.hides(slot)) {
             return None;

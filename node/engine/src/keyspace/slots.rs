@@ -1,4 +1,4 @@
-//! Databases of which some slots are not served: see [`crate::slots`].
+//! Keyspace operations for slots that are not served; see [`crate::slots`].
 
 use alloc::sync::Arc;
 
@@ -9,14 +9,13 @@ use crate::slot::{SLOT_COUNT, Slot};
 use crate::slots::{Attempt, Away, SlotChange, SlotSet, SlotStates};
 
 impl Database {
-    /// An empty database that does not serve some slots.
     pub(super) fn without(away: Option<&Arc<Away>>) -> Database {
         let mut database = Database::default();
         database.away = away.cloned();
         database
     }
 
-    /// Whether nothing that the leader does on its own account may touch a slot.
+    /// Returns whether a slot is not served, so that background tasks must skip it.
     pub(super) fn leaves_alone(&self, slot: usize) -> bool {
         let Some(away) = &self.away else { return false };
         Slot::new(slot as u16).is_some_and(|slot| away.all.contains(slot))
@@ -38,10 +37,10 @@ impl Keyspace {
         }
     }
 
-    /// Changes the states of some slots, all or none; false if they had them already.
+    /// Atomically changes the state of `slots`. Returns false if they were already in that state.
     ///
     /// # Errors
-    /// That one of them is not in a state for this.
+    /// Fails without changes if the transition is invalid for one of the slots.
     pub(crate) fn change_slots(
         &mut self,
         change: SlotChange,
@@ -59,7 +58,7 @@ impl Keyspace {
         Ok(!changed.is_empty())
     }
 
-    /// Serves all slots, without what had not arrived as a whole.
+    /// Resets all slots to served and drops the keys of incomplete imports.
     pub(crate) fn forget_moves(&mut self) {
         if let Some(away) = self.slots.away().cloned() {
             self.empty_slots(&away.staged);
@@ -67,22 +66,20 @@ impl Keyspace {
         self.set_slots(SlotStates::default());
     }
 
-    /// Whether a slot is sealed.
     pub(crate) fn is_any_sealed(&self) -> bool {
         self.slots.away().is_some_and(|away| !away.sealed.is_empty())
     }
 
-    /// Whether a slot is arriving.
     pub(super) fn is_any_staged(&self) -> bool {
         self.slots.away().is_some_and(|away| !away.staged.is_empty())
     }
 
-    /// Whether a slot is sealed or arriving.
+    /// Returns whether any slot is sealed or staged.
     pub(crate) fn is_any_moving(&self) -> bool {
         self.is_any_sealed() || self.is_any_staged()
     }
 
-    /// Removes everything from a database but what is arriving.
+    /// Detaches all slots of a database except staged ones.
     pub(super) fn detach_seen(&mut self, db: u16) {
         let database = &mut self.databases[db as usize];
         for slot in (0..SLOT_COUNT as u16).filter_map(Slot::new) {

@@ -2,18 +2,18 @@
 //!
 //! ```text
 //! One   ── a hashbrown table of 8-byte entries; hashes are not stored
-//! Many  ── directory, 2^bits places ──┬─ part 0: keys whose position begins with 00…
+//! Many  ── directory, 2^bits cells  ──┬─ part 0: keys whose position begins with 00…
 //!                                     ├─ part 1: … 01…
-//!                                     └─ part 2: … 1… (shared by two places of the directory)
+//!                                     └─ part 2: … 1… (shared by two directory cells)
 //! ```
 //!
-//! Most slots hold a few dozen keys. One that holds very many, because of a `{tag}`, is split by
-//! hash bits into parts that stay small, one at a time (extendible hashing), so that no growth is
-//! ever felt.
+//! Most slots hold a few dozen keys. A slot that grows large because of a hash tag is split by hash
+//! bits into small parts, one at a time (extendible hashing), so that resizing never causes a
+//! noticeable pause.
 //!
-//! A key's *position* is 48 bits of its hash. Whatever a client can observe of the order of keys
-//! (SCAN, KEYS, RANDOMKEY) goes by position, so that it is the same on every replica whatever the
-//! capacities are; a cursor that is a position stays valid while tables grow, split and shrink.
+//! A key's *position* is 48 bits of its hash. Every key order that clients can observe (`SCAN`,
+//! `KEYS`, `RANDOMKEY`) is by position, so it is the same on all replicas regardless of table
+//! capacity. A position remains a valid cursor while tables grow, split and shrink.
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -29,14 +29,14 @@ use super::layout::Entry;
 /// How many bits of a hash make a position.
 pub(super) const POSITION_BITS: u32 = 48;
 
-/// A part that holds as many entries is split. Small enough for SCAN to sort it at every step.
+/// A part is split at this size, which is small enough for `SCAN` to sort it in every call.
 const PART_LEN_MAX: usize = 896;
 
-/// A table that came below this share of its capacity is shrunk.
+/// A table shrinks when its length falls below its capacity divided by this.
 const SHRINK_BELOW: usize = 8;
 
-/// Where a hash stands in the order of its slot. The bits are those in the middle: hashbrown
-/// finds the bucket by the lowest ones and tells neighbours apart by the highest seven.
+/// Returns a hash's position in the order of its slot. It uses the middle bits, because hashbrown
+/// uses the lowest for the bucket and the highest seven for its control bytes.
 #[inline]
 pub(super) fn position(hash: u64) -> u64 {
     (hash >> 9) & ((1 << POSITION_BITS) - 1)
@@ -52,13 +52,13 @@ pub(super) enum SlotTable {
 /// A table that was split.
 #[derive(Debug)]
 pub(super) struct Parts {
-    /// The number of leading bits of a position that choose a place in the directory.
+    /// Number of leading position bits that index the directory.
     bits: u32,
     /// Which part holds the positions that begin with the index.
     directory: Vec<u32>,
     list: Vec<Part>,
     len: usize,
-    /// Nothing in a part is due before this: see [`super::due`].
+    /// Per-part lower bound on the next expiration; see [`super::active_expire`].
     pub(super) due: Earliest,
 }
 
@@ -69,7 +69,7 @@ struct Part {
     table: HashTable<Entry>,
 }
 
-/// Where an entry is, as long as nothing is added or removed.
+/// The location of an entry, valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     part: usize,
@@ -83,7 +83,6 @@ impl Default for SlotTable {
 }
 
 impl SlotTable {
-    /// How many entries there are.
     pub(super) fn len(&self) -> usize {
         match self {
             SlotTable::One(table) => table.len(),
@@ -108,13 +107,12 @@ impl SlotTable {
         }
     }
 
-    /// The entry of a key.
     #[inline]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<&Entry> {
         self.part(hash).find(hash, |entry| entry.key() == key)
     }
 
-    /// Where the entry of a key is; valid until the table is changed.
+    /// Finds the location of a key, valid until the table changes.
     #[inline]
     pub(super) fn place(&self, hash: u64, key: &[u8]) -> Option<Place> {
         let (part, table) = match self {
@@ -128,7 +126,7 @@ impl SlotTable {
         Some(Place { part, bucket })
     }
 
-    /// The entry at a place that was just found.
+    /// Returns the entry at a location from [`SlotTable::locate`].
     #[inline]
     pub(super) fn at_mut(&mut self, place: Place) -> &mut Entry {
         let table = match self {
@@ -138,7 +136,6 @@ impl SlotTable {
         table.get_bucket_mut(place.bucket).expect("the table has not changed since")
     }
 
-    /// The entry of a key.
     #[inline]
     pub(super) fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut Entry> {
         let table = match self {
@@ -151,7 +148,7 @@ impl SlotTable {
         table.find_mut(hash, |entry| entry.key() == key)
     }
 
-    /// Adds an entry for a key that is not there.
+    /// Inserts an entry. The key must not exist.
     pub(super) fn insert(&mut self, hash: u64, entry: Entry, hasher: &KeyHasher) -> &mut Entry {
         if let SlotTable::One(table) = self
             && table.len() >= PART_LEN_MAX
@@ -170,7 +167,6 @@ impl SlotTable {
         }
     }
 
-    /// Takes the entry of a key out.
     pub(super) fn remove(&mut self, hash: u64, key: &[u8], hasher: &KeyHasher) -> Option<Entry> {
         let table = match self {
             SlotTable::One(table) => table,
@@ -191,7 +187,7 @@ impl SlotTable {
         Some(entry)
     }
 
-    /// One of the tables that it consists of, if there are so many.
+    /// Returns the part with this index, if it exists.
     pub(super) fn numbered_part(&mut self, number: usize) -> Option<&mut HashTable<Entry>> {
         match self {
             SlotTable::One(table) => (number == 0).then_some(table),
@@ -199,7 +195,6 @@ impl SlotTable {
         }
     }
 
-    /// The tables that it consists of.
     pub(super) fn into_tables(self) -> Vec<HashTable<Entry>> {
         match self {
             SlotTable::One(table) => vec![table],
@@ -207,7 +202,7 @@ impl SlotTable {
         }
     }
 
-    /// All entries, in no order that anyone may observe.
+    /// Iterates in layout order, which must never be exposed to clients.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
         let (one, many) = match self {
             SlotTable::One(table) => (Some(table), None),
@@ -217,7 +212,7 @@ impl SlotTable {
         one.into_iter().chain(parts).flat_map(HashTable::iter)
     }
 
-    /// The part that holds position `from`, and the first position behind it if there is one.
+    /// Returns the part that holds position `from`, and the first position after that part.
     pub(super) fn part_from(&self, from: u64) -> (&HashTable<Entry>, Option<u64>) {
         match self {
             SlotTable::One(table) => (table, None),
@@ -284,7 +279,7 @@ impl Parts {
     fn of(table: HashTable<Entry>) -> Parts {
         let len = table.len();
         let list = vec![Part { bits: 0, table }];
-        // When the first of them is due is found out when somebody looks.
+        // A bound of 0 makes the next expiration scan compute the real one.
         Parts { bits: 0, directory: vec![0], list, len, due: Earliest::new(1, 0) }
     }
 
@@ -292,7 +287,7 @@ impl Parts {
         &mut self.list[part].table
     }
 
-    /// Records that an entry with this hash is due at a time.
+    /// Lowers the expiry bound of the part that holds `hash`.
     pub(super) fn note_due(&mut self, hash: u64, at_ms: u64) {
         self.due.lower(self.part_of(position(hash)), at_ms);
     }
@@ -306,11 +301,12 @@ impl Parts {
         self.directory[self.place_of(position)] as usize
     }
 
-    /// The part for a new entry at `position`, split until it has room.
+    /// Returns the part for a new entry at `position`, splitting it while it is full.
     fn part_with_room(&mut self, position: u64, hasher: &KeyHasher) -> usize {
         loop {
             let part = self.part_of(position);
-            // Keys under a secret seed never share so many bits; the bound is for the directory.
+            // With a secret seed, keys never share this many bits. The limit bounds the directory
+            // size.
             if self.list[part].table.len() < PART_LEN_MAX || self.list[part].bits >= 32 {
                 return part;
             }
@@ -403,7 +399,7 @@ mod tests {
         for n in 0..count {
             add(&mut table, &format!("key:{n}"));
         }
-        let SlotTable::Many(parts) = &table else { panic!("so many keys are split") };
+        let SlotTable::Many(parts) = &table else { panic!("a large table is split") };
         assert!(parts.list.iter().all(|part| part.table.len() <= PART_LEN_MAX));
         assert_eq!(table.len(), count);
         let all = walked(&table);
@@ -411,15 +407,15 @@ mod tests {
         assert_eq!(all.iter().map(|(_, key)| key).collect::<BTreeSet<_>>().len(), count);
 
         for n in 100..count {
-            assert!(drop_key(&mut table, &format!("key:{n}")), "key:{n} is there");
+            assert!(drop_key(&mut table, &format!("key:{n}")), "key:{n} exists");
         }
         assert!(matches!(table, SlotTable::One(_)), "few keys are merged");
         let rest: Vec<_> = all
             .into_iter()
             .filter(|(_, key)| key[4..].parse::<usize>().expect("a number") < 100)
             .collect();
-        assert_eq!(walked(&table), rest, "capacity does not show in the order");
-        assert!(table.allocated() < 8192, "memory is given back");
+        assert_eq!(walked(&table), rest, "the order is independent of capacity");
+        assert!(table.allocated() < 8192, "memory is released");
     }
 
     #[test]

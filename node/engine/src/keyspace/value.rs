@@ -9,17 +9,11 @@ use crate::types::{Hash, List, Set, SortedSet, Stream};
 /// An owned value.
 #[derive(Debug)]
 pub enum Value {
-    /// A string.
     String(StringValue),
-    /// A list.
     List(Box<List>),
-    /// A set.
     Set(Box<Set>),
-    /// A sorted set.
     SortedSet(Box<SortedSet>),
-    /// A hash.
     Hash(Box<Hash>),
-    /// A stream.
     Stream(Box<Stream>),
 }
 
@@ -32,17 +26,14 @@ pub enum StringValue {
     Bytes(Vec<u8>),
 }
 
-/// What is to be stored: a string is copied straight into its entry, anything else moves.
+/// A value to store. A borrowed string is copied directly into its entry; anything else is moved.
 #[derive(Debug)]
 pub enum Content<'a> {
-    /// A string.
     String(StringRef<'a>),
-    /// Any value.
     Owned(Value),
 }
 
 impl Content<'_> {
-    /// The value on its own.
     pub fn into_value(self) -> Value {
         match self {
             Content::String(StringRef::Integer(value)) => {
@@ -57,7 +48,7 @@ impl Content<'_> {
 }
 
 impl<'a> StringRef<'a> {
-    /// The form in which a string that a client sends is kept: an integer if its text is one.
+    /// Chooses the encoding for a client's string: integer if it is one in canonical form.
     #[inline]
     pub fn of(bytes: &'a [u8]) -> StringRef<'a> {
         match quoris_resp::parse_i64(bytes) {
@@ -70,32 +61,21 @@ impl<'a> StringRef<'a> {
 /// A borrowed value.
 #[derive(Clone, Copy, Debug)]
 pub enum ValueRef<'a> {
-    /// A string.
     String(StringRef<'a>),
-    /// A list.
     List(&'a List),
-    /// A set.
     Set(&'a Set),
-    /// A sorted set.
     SortedSet(&'a SortedSet),
-    /// A hash.
     Hash(&'a Hash),
-    /// A stream.
     Stream(&'a Stream),
 }
 
-/// A collection, borrowed to be changed.
+/// A mutably borrowed collection.
 #[derive(Debug)]
 pub enum ValueMut<'a> {
-    /// A list.
     List(&'a mut List),
-    /// A set.
     Set(&'a mut Set),
-    /// A sorted set.
     SortedSet(&'a mut SortedSet),
-    /// A hash.
     Hash(&'a mut Hash),
-    /// A stream.
     Stream(&'a mut Stream),
 }
 
@@ -123,7 +103,6 @@ impl StringRef<'_> {
         self.with_bytes(<[u8]>::len)
     }
 
-    /// Whether the string is empty.
     pub fn is_empty(self) -> bool {
         matches!(self, StringRef::Bytes([]))
     }
@@ -136,7 +115,6 @@ impl StringRef<'_> {
         }
     }
 
-    /// A copy of the bytes.
     pub fn to_vec(self) -> Vec<u8> {
         self.with_bytes(<[u8]>::to_vec)
     }
@@ -160,7 +138,7 @@ pub enum ValueKind {
 }
 
 impl ValueKind {
-    /// The name that `TYPE` answers.
+    /// Returns the name used by `TYPE`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -173,12 +151,11 @@ impl ValueKind {
     }
 }
 
-/// Up to how many bytes Redis keeps a string in one piece with its object.
+/// Maximum length of Redis's `embstr` encoding.
 const EMBEDDED_MAX: usize = 44;
 
 impl ValueRef<'_> {
-    /// The name of its encoding, as `OBJECT ENCODING` answers it; `raw` says of a string that it
-    /// was changed in place.
+    /// Returns the `OBJECT ENCODING` name. `raw` marks a string that was modified in place.
     pub fn encoding(&self, raw: bool) -> &'static str {
         match self {
             Self::String(StringRef::Integer(_)) => "int",
@@ -194,7 +171,7 @@ impl ValueRef<'_> {
         }
     }
 
-    /// Asks for a collection that is about to be used.
+    /// Prefetches the collection's header.
     #[inline]
     pub(crate) fn prefetch(&self) {
         match self {
@@ -207,7 +184,6 @@ impl ValueRef<'_> {
         }
     }
 
-    /// The type of the value.
     pub const fn kind(&self) -> ValueKind {
         match self {
             Self::String(_) => ValueKind::String,
@@ -220,17 +196,17 @@ impl ValueRef<'_> {
     }
 }
 
-/// A type that lives behind a pointer in an entry. All but streams go away when they are empty.
+/// A value type that an entry stores behind a pointer. Except for streams, the key is deleted when
+/// its collection becomes empty.
 pub trait Collection: Sized + 'static {
-    /// The collection inside a value of this type.
+    /// Downcasts a borrowed value.
     fn in_ref(value: ValueRef<'_>) -> Option<&Self>;
-    /// The collection inside an owned value of this type.
+    /// Downcasts an owned value.
     fn in_mut(value: &mut Value) -> Option<&mut Self>;
-    /// The collection inside a value of this type.
+    /// Downcasts a mutably borrowed value.
     fn in_value_mut(value: ValueMut<'_>) -> Option<&mut Self>;
     /// An empty value of this type.
     fn empty() -> Value;
-    /// Whether nothing is left in it.
     fn is_empty(&self) -> bool;
 }
 

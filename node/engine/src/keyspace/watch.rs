@@ -1,9 +1,8 @@
-//! What has to happen before an entry changes.
+//! Hooks that run before an entry is modified.
 //!
-//! Nothing, as a rule: then a database has no [`Watch`], and whoever is about to hand out an entry for
-//! writing has one question to ask. While the database is being saved ([`super::saving`]), an entry that
-//! is not saved yet has to be set aside; while slots of it are being sent to another shard
-//! ([`super::leaving`]), the key has to be noted.
+//! A database normally has no [`WriteHooks`], so a write costs a single check. During a snapshot
+//! ([`super::saving`]), the hooks keep pre-images of unsaved entries. During a slot migration
+//! ([`super::dirty_keys`]), they record modified keys.
 
 use alloc::boxed::Box;
 
@@ -14,7 +13,7 @@ use super::leaving::Leaving;
 use super::saving::Saving;
 use super::value::Content;
 
-/// Who wants to know before something changes.
+/// The background operations that must observe writes to a database.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     pub(super) saving: Option<Saving>,
@@ -22,7 +21,6 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// An entry is about to change.
     #[cold]
     pub(super) fn changes(&mut self, key: &Key<'_>, entry: &Entry, mark: bool) {
         self.leaving.note(key);
@@ -31,13 +29,12 @@ impl Watch {
         }
     }
 
-    /// An entry has come.
     #[cold]
     pub(super) fn arrives(&mut self, key: &Key<'_>) {
         self.leaving.note(key);
     }
 
-    /// Replaces an entry's value. What is needed no more is returned.
+    /// Replaces an entry's value. Returns an old entry that can be freed.
     #[cold]
     pub(super) fn overwrite(
         &mut self,
@@ -53,7 +50,7 @@ impl Watch {
         }
     }
 
-    /// An entry is no longer in the database. It comes back if it is needed no more.
+    /// Handles a deleted entry. Returns it if it can be freed.
     #[cold]
     pub(super) fn departs(&mut self, key: &Key<'_>, entry: Entry, mark: bool) -> Option<Entry> {
         self.leaving.note(key);
@@ -73,12 +70,11 @@ impl Database {
         self.watch.as_mut()?.saving.as_mut()
     }
 
-    /// Who wants to know, from now on somebody.
     pub(super) fn watched(&mut self) -> &mut Watch {
         self.watch.get_or_insert_with(Box::default)
     }
 
-    /// Stops asking once nobody wants to know.
+    /// Removes the hooks once no snapshot or migration needs them.
     pub(super) fn relax(&mut self) {
         let is_needed = |watch: &Watch| watch.saving.is_some() || !watch.leaving.is_over();
         if !self.watch.as_deref().is_some_and(is_needed) {

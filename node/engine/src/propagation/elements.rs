@@ -1,4 +1,4 @@
-//! Telling of commands on lists, sets, sorted sets and hashes that replicas could not repeat.
+//! Rewrites of list, set, sorted set and hash commands that cannot be propagated verbatim.
 
 use alloc::vec::Vec;
 
@@ -11,10 +11,10 @@ use crate::context::{Expiring, WriteCx};
 use crate::types::{Hash, Set};
 use crate::version::PLAIN_FEED;
 
-/// Words of one command: servers have a limit, which is far above.
+/// Maximum number of elements per propagated command, far below any server's limit.
 const WORDS_MAX: usize = 1000;
 
-/// `BLPOP` and its like: the pop that it came to.
+/// `BLPOP`, `BZPOPMIN` and similar: the non-blocking pop on the key that was served.
 pub(super) fn popped_from_one(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let Some((_, key)) = cx.effects.notes.touched.pop() else { return };
     let name = &args.get(0)[1..];
@@ -44,13 +44,13 @@ pub(super) fn popped_from_first(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[
     cx.tell(&[pop, key, itoa::Buffer::new().format(popped.len()).as_bytes()]);
 }
 
-/// `BLMOVE`, `BRPOPLPUSH`: the same without waiting.
+/// `BLMOVE`, `BRPOPLPUSH`: the non-blocking equivalent.
 pub(super) fn moved(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let words = core::iter::once(&args.get(0)[1..]).chain(args.within(1..args.len() - 1));
     cx.tell(&words.collect::<Vec<_>>());
 }
 
-/// `LMOVEM`, `BLMOVEM`: the elements are taken on one side, and added on the other.
+/// `LMOVEM`, `BLMOVEM`: a pop and a push in one transaction.
 pub(super) fn moved_many(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     let mut elements = bulks(reply);
     let mut count = itoa::Buffer::new();
@@ -65,12 +65,13 @@ pub(super) fn moved_many(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     super::close(cx);
 }
 
-/// `SPOP`: the members that chance took.
+/// `SPOP`: an `SREM` of the selected members.
 pub(super) fn drawn(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     in_parts(cx, &[b"SREM", args.get(1)], &bulks(reply));
 }
 
-/// `ZREMRANGEBYSCORE`: the bounds as plain numbers, because servers differ in what else they read.
+/// `ZREMRANGEBYSCORE`: normalizes the bounds, because servers differ in the number formats they
+/// accept.
 pub(super) fn removed_by_score(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let plain = |text: &[u8]| {
         let (sign, digits) = text.strip_prefix(b"(").map_or(("", text), |digits| ("(", digits));
@@ -81,7 +82,7 @@ pub(super) fn removed_by_score(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) 
     }
 }
 
-/// `HINCRBYFLOAT`: the value that it came to, so that nobody has to calculate alike.
+/// `HINCRBYFLOAT`: an `HSET` of the result, which avoids floating-point differences.
 pub(super) fn field_increased(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     if let [value] = bulks(reply)[..] {
         cx.tell(&[b"HSET", args.get(1), args.get(2), value]);
@@ -89,7 +90,7 @@ pub(super) fn field_increased(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8
     }
 }
 
-/// Commands that name fields behind `FIELDS`: the values and deadlines that these have now.
+/// Commands with a `FIELDS` clause: the resulting values and TTLs of those fields.
 pub(super) fn fields(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let sets = is(args.get(0), "hsetex");
     let named = named(args, "fields", if sets { 2 } else { 1 });
@@ -113,8 +114,8 @@ pub(super) fn fields(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     }
 }
 
-/// Commands that name members behind `MEMBERS`. No other server knows that members can expire: they
-/// have them until they are removed.
+/// Commands with a `MEMBERS` clause. Redis replicas do not support member TTLs, so they keep a
+/// member until an `SREM` is propagated.
 pub(super) fn members(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let (key, now_ms) = (cx.key(args, 1), cx.now_ms());
     let set = cx.get::<Set>(&key).ok().flatten();
@@ -129,18 +130,18 @@ pub(super) fn members(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     in_parts(cx, &[b"SREM", key.bytes], &gone);
 }
 
-/// Has it told when fields expire, once nothing else has to be said.
+/// Schedules the TTLs of `fields` for propagation after the transaction.
 fn note_deadlines(cx: &mut WriteCx<'_>, args: &Args<'_>, fields: &[&[u8]]) {
     let (db, key) = (cx.db, args.get(1));
     let is_timed = cx.get::<Hash>(&cx.key(args, 1)).ok().flatten().is_some_and(Hash::is_timed);
-    // A value that is set has no deadline until it is told.
+    // `HSET` clears the TTL on the replica, so a hash without TTLs needs nothing more.
     if is_timed || !is(args.get(0), "hsetex") && !is(args.get(0), "hincrbyfloat") {
         let noted = fields.iter().map(|field| (db, key.to_vec(), field.to_vec()));
         cx.effects.notes.deadlines.extend(noted);
     }
 }
 
-/// The parts that a request names behind a word and their number.
+/// Returns the names in a `FIELDS n …` or `MEMBERS n …` clause, taking every `step`th argument.
 fn named<'a>(args: &Args<'a>, word: &str, step: usize) -> Vec<&'a [u8]> {
     let found = (2..args.len()).find(|at| is(args.get(*at), word));
     let Some(count) = found.and_then(|at| args.try_get(at + 1)) else { return Vec::new() };
@@ -148,7 +149,8 @@ fn named<'a>(args: &Args<'a>, word: &str, step: usize) -> Vec<&'a [u8]> {
     args.from(found.unwrap_or(0) + 2).step_by(step).take(count).collect()
 }
 
-/// Says a command with its last words in several parts, if there are any.
+/// Propagates `first` followed by `others`, split over several commands if needed. Does nothing if
+/// `others` is empty.
 pub(super) fn in_parts(cx: &mut WriteCx<'_>, first: &[&[u8]], others: &[&[u8]]) {
     for part in others.chunks(WORDS_MAX) {
         let words: Vec<&[u8]> = first.iter().chain(part).copied().collect();
@@ -156,7 +158,7 @@ pub(super) fn in_parts(cx: &mut WriteCx<'_>, first: &[&[u8]], others: &[&[u8]]) 
     }
 }
 
-/// The strings in a reply.
+/// Extracts the bulk strings from an encoded reply.
 pub(super) fn bulks(mut reply: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();
     while let Some(end) = reply.windows(2).position(|two| two == b"\r\n") {

@@ -1,22 +1,23 @@
-//! The stream that servers of another kind follow, as a part of the shard's state.
+//! The identity and offset of the replication stream, which are part of the replicated state.
 //!
-//! What is told of an entry follows from the entry and from the state before it. So from the entry on
-//! that begins a feed, all replicas of the shard make the same bytes, and count them alike: whoever
-//! follows one of them can go on at another, at the byte where it was. Whatever is to be in the feed
-//! without being a write, such as a message or a sign of life, is therefore proposed, too.
+//! The commands propagated for an entry depend only on the entry and the preceding state. From the
+//! entry that starts a stream, all replicas of the shard therefore produce the same bytes at the
+//! same offsets, and a Redis replica can do a partial resync from any of them. Anything else in the
+//! stream, such as Pub/Sub messages and heartbeats, must also go through the log.
 //!
-//! A follower keeps an id and an offset, and shows them when it comes back. The id is made so that any
-//! node can judge by it alone:
+//! A Redis replica presents its replication ID and offset when it reconnects. The ID is structured
+//! so that any node can validate it without other state:
 //!
 //! ```text
 //! 3f9c01d2a7b4 0000001a 5e0d771 0010000000c3f
-//! name         term     draw    since
+//! name         term     nonce   since
 //! ```
 //!
-//! A feed that another leader goes on with has another id, as that of Redis changes when a replica is
-//! promoted. Who has read more of the last leader's share than the log holds of it has read what a power
-//! cut has taken from all nodes, or what a restored backup does not have. `draw` tells terms of one
-//! number apart. Offsets up to `since` say nothing: they count what a follower was sent behind its copy.
+//! The ID changes with every leader, as it does in Redis when a replica is promoted. If a Redis
+//! replica's offset lies beyond the end of its term, it has read data that was lost in a power
+//! failure of all nodes or is missing from a restored backup. `nonce` distinguishes terms with the
+//! same number. Offsets below `since` are not valid for a partial resync, because they count the
+//! extra bytes sent after a full resync.
 
 use alloc::format;
 use alloc::string::{String, ToString as _};
@@ -24,61 +25,61 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::Write as _;
 
-/// Where a feed begins to count: there have to be numbers before it for what is sent behind a copy.
+/// The initial offset. Lower offsets are reserved for the bytes sent after a full resync.
 const ORIGIN: u64 = 1 << 40;
 
-/// So many leaders are remembered. Who has heard of none of them begins anew.
+/// Number of terms remembered. A Redis replica from an older term needs a full resync.
 const TERMS_MAX: usize = 100;
 
-/// How many hexadecimal digits the parts of an id have.
+/// Width of each ID component in hexadecimal digits.
 const NAME: usize = 12;
 const TERM: usize = 8;
-const DRAW: usize = 7;
+const NONCE: usize = 7;
 const SINCE: usize = 13;
 
-/// A feed, and how far it has come.
+/// The identity, term history and offset of a replication stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Feed {
     name: String,
     terms: Vec<Term>,
-    /// Where it ends.
+    /// The current replication offset.
     pub end: u64,
-    /// The database that its readers have selected.
+    /// The database last selected in the stream.
     pub db: Option<u16>,
 }
 
-/// The share of one leader.
+/// The part of the stream written during one Raft term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Term {
     number: u64,
-    draw: u64,
+    nonce: u64,
     start: u64,
 }
 
-/// How somebody who has read so much of a feed stands to it.
+/// Whether a Redis replica's ID and offset allow a partial resync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It can go on, with this id.
+    /// A partial resync is possible, with this replication ID.
     Behind(String),
-    /// It has what this replica has yet to apply, or what nobody has any more.
+    /// The Redis replica has data that this node has not applied yet, or that was lost.
     Ahead,
-    /// It has read something else.
+    /// The Redis replica followed a different history and needs a full resync.
     Strange,
 }
 
 impl Feed {
     pub(crate) fn new(name: String, term: u64, seed: u64) -> Feed {
-        let terms = vec![Term { number: term, draw: draw(seed), start: ORIGIN }];
+        let terms = vec![Term { number: term, nonce: nonce(seed), start: ORIGIN }];
         Feed { name, terms, end: ORIGIN, db: None }
     }
 
-    /// An entry of this term follows, whose stamp has this seed.
+    /// Starts a new term if `term` differs from the last. `seed` is that of the entry's stamp.
     pub(crate) fn enter(&mut self, term: u64, seed: u64) {
         if self.terms.last().is_none_or(|last| last.number != term) {
             if self.terms.len() == TERMS_MAX {
                 self.terms.remove(0);
             }
-            self.terms.push(Term { number: term, draw: draw(seed), start: self.end });
+            self.terms.push(Term { number: term, nonce: nonce(seed), start: self.end });
         }
     }
 
@@ -87,28 +88,28 @@ impl Feed {
         self.terms.last().map_or(0, |last| last.number)
     }
 
-    /// The part of its IDs that all leaders share. Each new feed has another one.
+    /// Returns the part of the ID that all terms share. It is unique to each stream.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The id for somebody who has read up to `since`.
+    /// Returns the replication ID for a Redis replica that has read up to `since`.
     pub fn id(&self, since: u64) -> String {
-        let Some(Term { number, draw, .. }) = self.terms.last() else { return String::new() };
+        let Some(Term { number, nonce, .. }) = self.terms.last() else { return String::new() };
         let name = &self.name;
-        format!("{name:0>NAME$.NAME$}{number:0>TERM$x}{draw:0>DRAW$x}{since:0>SINCE$x}")
+        format!("{name:0>NAME$.NAME$}{number:0>TERM$x}{nonce:0>NONCE$x}{since:0>SINCE$x}")
     }
 
-    /// How somebody with this id stands to it who has read up to `offset`.
+    /// Checks the replication ID and offset that a Redis replica presents.
     pub fn standing(&self, id: &[u8], offset: u64) -> Standing {
-        let Some((number, draw, since)) = self.read(id) else { return Standing::Strange };
+        let Some((number, nonce, since)) = self.read(id) else { return Standing::Strange };
         if offset < since {
             return Standing::Strange;
         }
         if number > self.term() {
             return Standing::Ahead;
         }
-        let known = self.terms.iter().position(|it| it.number == number && it.draw == draw);
+        let known = self.terms.iter().position(|it| it.number == number && it.nonce == nonce);
         let Some(at) = known else { return Standing::Strange };
         match self.terms.get(at + 1) {
             Some(next) if offset > next.start => Standing::Strange,
@@ -118,27 +119,27 @@ impl Feed {
         }
     }
 
-    /// Term, draw and beginning, if it is an id of this feed.
+    /// Parses an ID of this stream into its term, nonce and `since` offset.
     fn read(&self, id: &[u8]) -> Option<(u64, u64, u64)> {
         let id = core::str::from_utf8(id).ok().filter(|id| id.is_ascii())?;
         let (name, rest) = id.split_at_checked(NAME)?;
         let (term, rest) = rest.split_at_checked(TERM)?;
-        let (draw, since) = rest.split_at_checked(DRAW)?;
+        let (nonce, since) = rest.split_at_checked(NONCE)?;
         let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
         let is_ours = self.id(0).starts_with(name) && since.len() == SINCE;
-        is_ours.then_some((number(term)?, number(draw)?, number(since)?))
+        is_ours.then_some((number(term)?, number(nonce)?, number(since)?))
     }
 
-    /// As it stands in a snapshot.
+    /// Serializes the state for a snapshot.
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!("{} {} {}", self.name, self.end, self.db.map_or(-1, i32::from));
-        for Term { number, draw, start } in &self.terms {
-            write!(text, " {number} {draw} {start}").expect("a string takes everything");
+        for Term { number, nonce, start } in &self.terms {
+            write!(text, " {number} {nonce} {start}").expect("writing to a String cannot fail");
         }
         text
     }
 
-    /// Reads it there.
+    /// Parses the output of [`ReplicationStream::to_text`].
     pub(crate) fn from_text(text: &str) -> Option<Feed> {
         let (name, rest) = text.split_once(' ')?;
         let numbers: Option<Vec<i64>> = rest.split(' ').map(|word| word.parse().ok()).collect();
@@ -146,17 +147,17 @@ impl Feed {
         let [end, db, terms @ ..] = numbers.as_slice() else { return None };
         let (terms, []) = terms.as_chunks::<3>() else { return None };
         let terms = terms.iter().map(|numbers| {
-            let [number, draw, start] = numbers.map(i64::cast_unsigned);
-            Term { number, draw, start }
+            let [number, nonce, start] = numbers.map(i64::cast_unsigned);
+            Term { number, nonce, start }
         });
         let (name, end, db) = (name.to_string(), end.cast_unsigned(), u16::try_from(*db).ok());
         Some(Feed { name, terms: terms.collect(), end, db })
     }
 }
 
-/// As many bits of a seed as have room in an id.
-fn draw(seed: u64) -> u64 {
-    seed % (1 << (4 * DRAW))
+/// Truncates a seed to the width of the nonce.
+fn nonce(seed: u64) -> u64 {
+    seed % (1 << (4 * NONCE))
 }
 
 #[cfg(test)]
@@ -182,7 +183,7 @@ mod tests {
         feed.enter(3, 1);
         feed.enter(5, 2);
         feed.end += 50;
-        // What the next leader has said is not what it has read.
+        // Offsets past the end of the old term belong to a different history.
         let other = Behind(feed.id(ORIGIN + 100));
         assert_eq!([100, 101].map(|at| standing(&feed, at)), [other, Strange]);
         let next = feed.id(0);
@@ -191,7 +192,7 @@ mod tests {
         assert_eq!(
             self::feed().standing(next.as_bytes(), ORIGIN),
             Ahead,
-            "it has yet to hear of it"
+            "this node has not applied the new term yet"
         );
     }
 

@@ -1,7 +1,7 @@
-//! The form in which each command is told.
+//! Selects how each command is propagated.
 //!
-//! A command that is not here is told by the values of the keys that it has touched. That suits those
-//! that write a whole key anyway.
+//! A command that is not listed here is propagated as the full values of the keys it modified. That
+//! suits commands that write a whole key anyway.
 
 use super::{elements, places, streams, values};
 use crate::command::{Args, Command};
@@ -9,32 +9,31 @@ use crate::commands::options::is;
 use crate::context::WriteCx;
 use crate::spec::Group;
 
-/// Tells what a command has done, of which there are the arguments and the reply.
+/// Propagates a command's effect, given its arguments and its encoded reply.
 type Rewrite = fn(&mut WriteCx<'_>, &Args<'_>, &[u8]);
 
-/// How replicas are told of a command that has changed something.
+/// How a command that changed data is propagated to Redis replicas.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Form {
-    /// By the values of the keys that it has touched.
+    /// As the full values of the modified keys.
     Values,
-    /// As it was asked: it does the same there.
+    /// Unchanged, after deleting any of its keys that have expired.
     AsAsked,
-    /// The same, whatever its keys have held.
+    /// Unchanged. Its effect does not depend on the previous values of its keys.
     Blindly,
-    /// As it was asked, to those who know it.
+    /// Unchanged, but after the enclosing transaction, because older servers reject it.
     Late,
-    /// In other words.
+    /// As other commands, produced by this function.
     Rewritten(Rewrite),
-    /// It changes nothing itself, but calls others that may.
+    /// As the commands that the script calls, in one transaction.
     Calls,
-    /// By all functions that there are.
+    /// As the complete set of function libraries.
     Functions,
-    /// Not at all: it concerns the shard.
+    /// Not propagated, because it affects only the shard's own state.
     Nothing,
 }
 
 impl Form {
-    /// The form of a request.
     pub(super) fn of(command: &Command, args: &Args<'_>) -> Form {
         match command.spec.group {
             Group::Stream => of_stream(command.spec.name),
@@ -43,7 +42,7 @@ impl Form {
         }
     }
 
-    /// Whether it does something else if a key has expired that is still there.
+    /// Returns whether expired keys must be deleted on the Redis replica before the command.
     pub(super) fn needs_keys(self) -> bool {
         matches!(self, Form::AsAsked | Form::Late | Form::Rewritten(_))
     }
@@ -92,7 +91,7 @@ fn of_stream(name: &str) -> Form {
         // Subcommands of XGROUP.
         "create" | "setid" => Form::Rewritten(streams::positioned),
         "createconsumer" | "delconsumer" | "destroy" | "xack" | "xdel" | "xsetid" => Form::AsAsked,
-        // Of Redis 8.6 and 8.8.
+        // Added in Redis 8.6 and 8.8.
         "xcfgset" | "xidmprecord" | "xnack" => Form::Late,
         _ => Form::Values,
     }

@@ -1,21 +1,21 @@
-//! What entries do, as commands that a server of another kind can repeat: redis-server and
-//! valkey-server as replicas of a shard.
+//! Translates applied writes into the replication stream for Redis replicas (redis-server or
+//! valkey-server attached with PSYNC).
 //!
-//! A request says what a client wants; what it came to depends on the stamp of its entry, on what a
-//! script decided, and on when keys expire. So replicas are not sent requests. While there is a [`Feed`],
-//! each writing command runs through [`run`], which tells what it has done in the command's [`Form`]:
+//! The effect of a request can depend on the entry's stamp, on script logic and on expiration, so
+//! requests cannot simply be forwarded. While a [`ReplicationStream`] exists, every write goes
+//! through [`run`], which propagates its effect according to the command's [`Strategy`]:
 //!
-//! * as it was asked, if it does the same wherever the state is the same;
-//! * rewritten, where it is random, depends on time, waits, or is too new;
-//! * otherwise, by the values of the keys that it has touched. That is always right, and takes long
-//!   for big ones.
+//! * verbatim, if the command is deterministic given the same data;
+//! * rewritten, if it is random, depends on time, blocks, or is too new;
+//! * otherwise as the full values of the modified keys, which is always correct but slow for large
+//!   values.
 //!
-//! Everything is told in words that Redis 7.0 knows, with one exception: when fields of hashes expire.
-//! A server that does not know that answers with an error, which spoils a transaction; so it is told
-//! behind everything else, as it is then.
+//! The stream uses only commands that Redis 7.0 supports, except for hash field expiration. An
+//! older server rejects those commands, which would abort an enclosing transaction. They are
+//! therefore sent after the transaction, with the fields' final TTLs.
 //!
-//! A replica never decides that a key has expired. A key that has, and that a command names, is deleted
-//! there before the command.
+//! A Redis replica never expires keys itself. If a command names an expired key, a `DEL` is sent
+//! before it.
 
 mod elements;
 mod feed;
@@ -40,26 +40,26 @@ use crate::spec::{Begin, Find};
 use crate::types::Hash;
 use crate::types::stream::StreamId;
 
-/// What is noted of the command that runs.
+/// Details recorded during the current command that are needed to propagate it.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
-    /// The keys that it has changed, if its form needs them.
+    /// The modified keys, if the strategy needs them.
     touched: Vec<(u16, Vec<u8>)>,
     wants_touched: bool,
-    /// The entries of a stream that it has given to a consumer, or taken away: key, group and ids.
+    /// Stream entries whose pending state changed: key, consumer group and IDs.
     pending: Vec<(Vec<u8>, Vec<u8>, Vec<StreamId>)>,
-    /// The entries that were trimmed, if references to them mattered.
+    /// Trimmed stream entries that consumer groups may reference.
     trimmed: Vec<StreamId>,
-    /// How many of its changes have been told already.
+    /// Number of the command's changes that were already propagated.
     told: u64,
-    /// Fields of hashes whose deadlines are to be told at the end of the transaction.
+    /// Hash fields (database, key, field) whose TTLs are propagated after the transaction.
     deadlines: Vec<(u16, Vec<u8>, Vec<u8>)>,
 }
 
-/// Runs a writing command, and tells replicas what it has done.
+/// Executes a write command and propagates its effect.
 ///
 /// # Errors
-/// The command's.
+/// Returns the command's error.
 #[inline(never)]
 pub(crate) fn run(
     cx: &mut WriteCx<'_>,
@@ -67,7 +67,7 @@ pub(crate) fn run(
     args: Args<'_>,
     reply: &mut Writer<'_>,
 ) -> Result {
-    let Run::Write(handler) = command.run else { unreachable!("it is a writing command") };
+    let Run::Write(handler) = command.run else { unreachable!("only write commands are propagated") };
     let form = Form::of(command, &args);
     if matches!(form, Form::Calls) {
         cx.effects.told.open();
@@ -106,14 +106,13 @@ pub(crate) fn run(
     outcome
 }
 
-/// Ends a transaction.
 pub(crate) fn close(cx: &mut WriteCx<'_>) {
     if cx.effects.told.close() {
         settle(cx);
     }
 }
 
-/// Tells what had to wait for the end of the transaction.
+/// Emits the commands that were deferred until the end of the transaction.
 #[inline]
 fn settle(cx: &mut WriteCx<'_>) {
     if !cx.effects.notes.deadlines.is_empty() {
@@ -135,7 +134,7 @@ fn tell_deadlines(cx: &mut WriteCx<'_>) {
     }
 }
 
-/// Deletes the keys there that a command names and that have expired.
+/// Propagates a `DEL` for each expired key that the command names.
 fn delete_expired(cx: &mut WriteCx<'_>, command: &'static Command, args: &Args<'_>) {
     if let [Some(keys), None, None] = &command.spec.key_specs
         && let (Begin::Index(word), Find::Range { last: 0, .. }) = (keys.begin, keys.find)
@@ -158,23 +157,23 @@ fn delete_if_expired(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     }
 }
 
-/// Where the keys of a request stand.
+/// Returns the argument indexes of a request's keys.
 fn key_words(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
     let mut words = Vec::new();
     for spec in command.spec.key_specs.iter().flatten() {
-        // A request that does not fit fails in the handler.
+        // Malformed arguments are left for the handler to reject.
         let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
     }
     words
 }
 
 impl WriteCx<'_> {
-    /// Says a command to replicas, in the selected database.
+    /// Appends a command for the selected database to the replication stream.
     fn tell(&mut self, words: &[&[u8]]) {
         self.effects.told.say(self.db, words);
     }
 
-    /// Notes a key that the command has changed, if anybody is told by that.
+    /// Records a modified key if the propagation strategy needs it.
     #[inline]
     pub(crate) fn note_touched(&mut self, key: &Key<'_>) {
         if self.effects.notes.wants_touched {
@@ -182,26 +181,27 @@ impl WriteCx<'_> {
         }
     }
 
-    /// Notes entries of a stream that the command has given to a consumer of a group, or taken away.
+    /// Records stream entries that were added to, moved within or removed from a group's pending
+    /// entries list.
     pub(crate) fn note_pending(&mut self, key: &Key<'_>, group: &[u8], ids: Vec<StreamId>) {
         if self.effects.told.is_on() {
             self.effects.notes.pending.push((key.bytes.to_vec(), group.to_vec(), ids));
         }
     }
 
-    /// Notes entries that were trimmed and that groups may have had pending.
+    /// Records trimmed stream entries that may be pending in consumer groups.
     pub(crate) fn note_trimmed(&mut self, ids: &[StreamId]) {
         if self.effects.told.is_on() {
             self.effects.notes.trimmed.extend_from_slice(ids);
         }
     }
 
-    /// Tells of parts of a collection that are gone because their time had come.
+    /// Propagates the removal of expired fields or members.
     pub(crate) fn tell_expired_parts(&mut self, key: &Key<'_>, command: &[u8], parts: &[Vec<u8>]) {
         let words: Vec<&[u8]> =
             [command, key.bytes].into_iter().chain(parts.iter().map(Vec::as_slice)).collect();
         self.tell(&words);
-        // That is all that has happened to it so far.
+        // The expiration is the only change to this key so far, and it is now propagated.
         self.effects.notes.told += 1;
         if self.effects.notes.wants_touched {
             self.effects.notes.touched.pop();

@@ -1,5 +1,5 @@
-//! Telling of keys that come to stand elsewhere, however big they are. What is yet to be told of when
-//! their fields expire goes with them.
+//! Propagation of commands that rename, move or copy keys, at a cost independent of the value's
+//! size. Deferred field TTLs follow the key.
 
 use alloc::vec::Vec;
 
@@ -16,7 +16,7 @@ pub(super) fn renamed(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     take_along(cx, (db, args.get(1)), (db, args.get(2)), false);
 }
 
-/// `MOVE`. What has expired there is in the way.
+/// `MOVE`. An expired key in the target database would make it fail, so a `DEL` precedes it.
 pub(super) fn moved(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let (db, key) = (cx.db, args.get(1));
     let there = number(args.get(2)).unwrap_or(db);
@@ -25,7 +25,7 @@ pub(super) fn moved(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     take_along(cx, (db, key), (there, key), false);
 }
 
-/// `COPY`, which may replace what has expired.
+/// `COPY`. Always uses `REPLACE`, because the Redis replica may still hold an expired destination.
 pub(super) fn copied(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let (db, from, to) = (cx.db, args.get(1), args.get(2));
     let option = (3..args.len()).find(|at| is(args.get(*at), "db"));
@@ -35,7 +35,6 @@ pub(super) fn copied(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     take_along(cx, (db, from), (there, to), true);
 }
 
-/// `SWAPDB`.
 pub(super) fn exchanged(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     cx.effects.told.repeat(cx.db, args);
     let (Some(one), Some(other)) = (number(args.get(1)), number(args.get(2))) else { return };

@@ -1,5 +1,5 @@
-//! Telling of commands on streams: the ids that a clock chose, how much was trimmed, and who holds
-//! which entry since when.
+//! Rewrites of stream commands: generated IDs, exact trim lengths, and the owners and delivery
+//! times of pending entries.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -16,14 +16,14 @@ use crate::keyspace::{Collection, Key};
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
-/// A stream of no more entries is told as a whole where that is more exact.
+/// Streams up to this length are propagated in full when that is more exact.
 const SHORT: u64 = 100;
 
-/// `XADD`: with the id that the entry has got, and the length that the stream has now.
+/// `XADD`: uses the generated ID, and the resulting length as an exact `MAXLEN`.
 pub(super) fn added(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     let ids = bulks(reply);
     let (&[id], false) = (&ids[..], cx.effects.notes.touched.is_empty()) else {
-        // It was there already.
+        // An idempotent duplicate added nothing.
         return;
     };
     let (mut at, mut trims, mut only_acknowledged, mut sender) = (2, false, false, None);
@@ -71,7 +71,7 @@ pub(super) fn added(cx: &mut WriteCx<'_>, args: &Args<'_>, reply: &[u8]) {
     }
 }
 
-/// `XTRIM`: to the length that the stream has now.
+/// `XTRIM`: trims to the exact resulting length.
 pub(super) fn trimmed(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let key = cx.key(args, 1);
     let (count, mut len) = (length(cx, &key), itoa::Buffer::new());
@@ -86,8 +86,8 @@ pub(super) fn trimmed(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     forgotten(cx, &key, &trimmed, is_holed);
 }
 
-/// Tells that nobody has these entries pending any more, and that they are gone if they were not the
-/// oldest. Older servers then take them for deleted, and are less sure how far groups lag behind.
+/// Propagates trimmed entries: as `XDEL` if they were not the oldest, otherwise as `XACK` for every
+/// group. `XDEL` makes the group lag that older servers report less precise.
 fn forgotten(cx: &mut WriteCx<'_>, key: &Key<'_>, ids: &[StreamId], is_holed: bool) {
     if ids.is_empty() {
         return;
@@ -108,8 +108,8 @@ fn length(cx: &WriteCx<'_>, key: &Key<'_>) -> u64 {
     cx.get::<Stream>(key).ok().flatten().map_or(0, Stream::len)
 }
 
-/// `XGROUP CREATE` and `SETID`: with the number of entries that the group has read, because not every
-/// server limits it.
+/// `XGROUP CREATE` and `SETID`: uses the stored `ENTRIESREAD` value, because not every server
+/// clamps it.
 pub(super) fn positioned(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let mut words: Vec<&[u8]> = args.from(0).collect();
     let (key, mut number) = (cx.key(args, 2), itoa::Buffer::new());
@@ -123,8 +123,8 @@ pub(super) fn positioned(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     cx.tell(&words);
 }
 
-/// `XREADGROUP`, `XCLAIM`, `XAUTOCLAIM`: who holds the entries now, since when, and how far the group
-/// has come.
+/// `XREADGROUP`, `XCLAIM`, `XAUTOCLAIM`: propagates the resulting owner, delivery time and count of
+/// each entry, and the group's position.
 pub(super) fn delivered(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let consumer = if is(args.get(0), "xreadgroup") {
         let group = args.from(1).position(|word| is(word, "group"));
@@ -157,7 +157,7 @@ pub(super) fn delivered(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
                 told.say(db, &words);
                 continue;
             };
-            // Whoever claims what is not there any more loses it.
+            // `XCLAIM` of a deleted entry would remove it from the pending entries list.
             let ids: Vec<Vec<u8>> =
                 alike.iter().filter(|id| stream.contains(**id)).map(text).collect();
             if ids.is_empty() {
@@ -179,7 +179,7 @@ pub(super) fn delivered(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     }
 }
 
-/// `XDELEX`, `XACKDEL`: the entries that are gone, and those that nobody has pending any more.
+/// `XDELEX`, `XACKDEL`: `XACK` for entries that are no longer pending, `XDEL` for deleted ones.
 pub(super) fn removed(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let found = (2..args.len()).find(|at| is(args.get(*at), "ids"));
     let Some(count) = found.and_then(|at| parse_i64(args.try_get(at + 1)?)) else { return };

@@ -1,4 +1,4 @@
-//! Commands on their way to replicas.
+//! Encodes the commands that one log entry adds to the replication stream.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,52 +12,53 @@ use crate::version::PLAIN_FEED;
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// Commands as a replica reads them: one after the other, each in the database that was selected last.
+/// The RESP commands for Redis replicas produced by one log entry. Inserts `SELECT`, `MULTI` and
+/// `EXEC` as needed.
 #[derive(Debug, Default)]
 pub struct Told {
-    /// Somebody is told.
+    /// A replication stream exists.
     is_on: bool,
-    /// What becomes of the feed at the end of the entry, if it does not go on.
+    /// A switch of the stream that takes effect at the end of the entry.
     turn: Option<Turn>,
     bytes: Vec<u8>,
     selected: Option<u16>,
-    /// The order of revisions before [`PLAIN_FEED`].
+    /// Emits `SELECT` before `MULTI`, as engine versions before [`PLAIN_REPLICATION_COMMANDS`] do.
     selects_before_multi: bool,
-    /// What may not stand in a transaction, because not every server knows it.
+    /// Commands held back until after the transaction, because older servers reject them.
     late: Vec<(u16, Vec<u8>)>,
-    /// How many transactions are open, one in the other.
+    /// Nesting depth of transactions.
     open: u32,
-    /// Where the outermost begins, and how many commands it has.
+    /// Offset of the outermost `MULTI`, and the number of commands after it.
     multi: Option<(usize, usize)>,
 }
 
 #[derive(Debug)]
 enum Turn {
-    /// Another one of this name begins.
+    /// Starts a new stream with this name.
     Begin(String),
     End,
 }
 
 impl Told {
-    /// Nothing yet, to readers of a feed.
+    /// Creates an empty buffer that continues `stream`.
     pub(crate) fn to(feed: Option<&Feed>, version: u32) -> Told {
         let selected = feed.and_then(|feed| feed.db);
         let selects_before_multi = version < PLAIN_FEED;
         Told { is_on: feed.is_some(), selected, selects_before_multi, ..Told::default() }
     }
 
-    /// Whether anybody is told.
+    /// Returns whether writes must be propagated.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// From the next entry on there is another feed, or none.
+    /// Starts a new stream (`Some`) or stops it (`None`), effective from the next entry.
     pub(crate) fn turn(&mut self, name: Option<String>) {
         self.turn = Some(name.map_or(Turn::End, Turn::Begin));
     }
 
-    /// What the feed is after all of this, in an entry of this term whose stamp has this seed.
+    /// Updates `stream` at the end of an entry: applies a pending switch, or advances the offset.
     pub(crate) fn advance(&mut self, feed: &mut Option<Feed>, (term, seed): (u64, u64)) {
         match self.turn.take() {
             Some(Turn::Begin(name)) => *feed = Some(Feed::new(name, term, seed)),
@@ -71,18 +72,18 @@ impl Told {
         }
     }
 
-    /// All that has been said.
+    /// Takes the encoded commands.
     pub fn take(&mut self) -> Vec<u8> {
         core::mem::take(&mut self.bytes)
     }
 
-    /// Says a command.
+    /// Appends a command for database `db`.
     pub(crate) fn say(&mut self, db: u16, words: &[&[u8]]) {
         self.begin_command(db);
         encode_command(&mut self.bytes, words.iter().copied());
     }
 
-    /// Repeats a request.
+    /// Appends a request unchanged.
     pub(crate) fn repeat(&mut self, db: u16, args: &Args<'_>) {
         self.begin_command(db);
         match args.encoded() {
@@ -106,19 +107,19 @@ impl Told {
         self.select(db);
     }
 
-    /// Says what has nothing to do with a database.
+    /// Appends a command that is independent of the selected database.
     pub(crate) fn pass_on<'a>(&mut self, words: impl ExactSizeIterator<Item = &'a [u8]>) {
         encode_command(&mut self.bytes, words);
     }
 
-    /// Says a command behind the transaction.
+    /// Queues a command until after the current transaction.
     pub(crate) fn say_late<'a>(&mut self, db: u16, words: impl ExactSizeIterator<Item = &'a [u8]>) {
         let mut command = Vec::new();
         encode_command(&mut command, words);
         self.late.push((db, command));
     }
 
-    /// Says when fields of a hash expire.
+    /// Appends `HPEXPIREAT` commands for hash fields.
     pub(crate) fn deadlines(&mut self, db: u16, key: &[u8], deadlines: &[(Vec<u8>, u64)]) {
         for alike in deadlines.chunk_by(|(_, one), (_, other)| one == other) {
             let (mut at_ms, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -131,7 +132,7 @@ impl Told {
         }
     }
 
-    /// Says that a field of a hash does not expire.
+    /// Appends `HPERSIST` for a hash field.
     pub(crate) fn no_deadline(&mut self, db: u16, key: &[u8], field: &[u8]) {
         self.select(db);
         let words: [&[u8]; 5] = [b"HPERSIST", key, b"FIELDS", b"1", field];
@@ -146,17 +147,17 @@ impl Told {
         }
     }
 
-    /// What is said from here on happens at once.
+    /// Starts a transaction, which may be nested.
     pub(crate) fn open(&mut self) {
         self.open += 1;
     }
 
-    /// Whether a transaction is open.
     pub(crate) fn is_open(&self) -> bool {
         self.open > 0
     }
 
-    /// Ends a transaction; true if it was the outermost. One of a single command needs none.
+    /// Ends a transaction and returns whether it was the outermost. A single command is not wrapped
+    /// in `MULTI`.
     pub(crate) fn close(&mut self) -> bool {
         self.open -= 1;
         if self.open > 0 {
@@ -170,7 +171,7 @@ impl Told {
         true
     }
 
-    /// Says what had to wait.
+    /// Appends the deferred commands.
     #[inline]
     pub(crate) fn settle(&mut self) {
         if !self.late.is_empty() {
@@ -196,9 +197,9 @@ mod tests {
         told.say(db, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
     }
 
-    /// The words without their lengths.
+    /// Renders the buffer without bulk length lines.
     fn said(told: &mut Told) -> String {
-        let text = String::from_utf8(told.take()).expect("the tests say text");
+        let text = String::from_utf8(told.take()).expect("test commands are UTF-8");
         let words: Vec<&str> = text.lines().filter(|line| !line.starts_with('$')).collect();
         words.join(" ")
     }

@@ -1,4 +1,4 @@
-//! Telling what a key holds, whatever a command has done to it.
+//! Propagates the resulting value of a key, independently of the command that wrote it.
 
 use alloc::vec::Vec;
 
@@ -8,8 +8,8 @@ use crate::context::WriteCx;
 use crate::keyspace::{Key, ValueRef};
 use crate::rdb;
 
-/// Tells the values of the keys that the command has touched. One that has only changed what no `WATCH`
-/// sees has touched those that it names.
+/// Propagates the values of the keys that the command modified. If it made only changes invisible
+/// to `WATCH`, uses the keys in its arguments.
 pub(super) fn touched(cx: &mut WriteCx<'_>, command: &'static Command, args: &Args<'_>) {
     let mut keys = core::mem::take(&mut cx.effects.notes.touched);
     if keys.is_empty() {
@@ -24,7 +24,7 @@ pub(super) fn touched(cx: &mut WriteCx<'_>, command: &'static Command, args: &Ar
     }
 }
 
-/// Tells the value of a key, or that there is none.
+/// Propagates a key as `SET`, `RESTORE` or, if it is missing, `DEL`.
 pub(super) fn one(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     let db = cx.db;
     let found = cx.keyspace.database(db).get(key).filter(|entry| cx.is_live(entry));
@@ -32,7 +32,7 @@ pub(super) fn one(cx: &mut WriteCx<'_>, key: &Key<'_>) {
         return cx.tell(&[b"DEL", key.bytes]);
     };
     let mut number = itoa::Buffer::new();
-    // Zero says that it never expires.
+    // For `RESTORE`, 0 means no TTL.
     let (expires, at_ms) = (entry.expire_at_ms().is_some(), entry.expire_at_ms().unwrap_or(0));
     let at_ms = number.format(at_ms).as_bytes();
     if let ValueRef::String(string) = entry.value() {
@@ -50,7 +50,7 @@ pub(super) fn one(cx: &mut WriteCx<'_>, key: &Key<'_>) {
     cx.effects.notes.deadlines.extend(fields);
 }
 
-/// Tells all functions that there are.
+/// Propagates all function libraries, replacing those on the Redis replica.
 pub(super) fn functions(cx: &mut WriteCx<'_>) {
     let sources: Vec<&[u8]> = cx.scripting.functions.sources().collect();
     if sources.is_empty() {
@@ -60,7 +60,7 @@ pub(super) fn functions(cx: &mut WriteCx<'_>) {
     cx.tell(&[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
 }
 
-/// Tells when a key expires, after a command that has changed nothing else.
+/// Propagates a key's expiration time, for commands that change nothing else.
 pub(super) fn deadline(cx: &mut WriteCx<'_>, args: &Args<'_>, _: &[u8]) {
     let key = cx.key(args, 1);
     let Some(entry) = cx.entry(&key) else {

@@ -1,4 +1,4 @@
-//! CRC-64 with the polynomial of Jones, reflected, as Redis checks its files.
+//! Reflected CRC-64 with the Jones polynomial, the checksum of RDB files.
 //!
 //! Source: <https://reveng.sourceforge.io/crc-catalogue/all.htm#crc.cat.crc-64-redis>.
 
@@ -34,7 +34,7 @@ const fn tables() -> [[u64; 256]; 8] {
     tables
 }
 
-/// The checksum of bytes that follow others whose checksum is `crc`; that of nothing is 0.
+/// Extends the checksum `crc` with `bytes`. Start with 0.
 pub(crate) fn crc64(mut crc: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     for word in words {

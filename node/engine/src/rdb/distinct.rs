@@ -1,17 +1,17 @@
-//! Whether the elements of a collection that is being loaded all differ.
+//! Duplicate detection while loading a collection.
 //!
-//! Looking each of them up among those before it would take the time of a short collection squared,
-//! and what says of itself that it is short may have a million elements.
+//! Searching a compact collection for each new element takes quadratic time, and untrusted input
+//! can declare a compact encoding with a million elements.
 
 use hashbrown::HashTable;
 
 use crate::keyspace::Rebuild;
 use crate::types::Element;
 
-/// Up to how many elements are compared one by one.
+/// Up to this many elements are compared linearly.
 const FEW: usize = 64;
 
-/// What has been seen of some elements.
+/// Remembers fingerprints of the elements seen so far.
 pub(super) struct Distinct<'a> {
     rebuild: &'a Rebuild,
     seen: Seen,
@@ -19,17 +19,16 @@ pub(super) struct Distinct<'a> {
 
 #[expect(
     clippy::large_enum_variant,
-    reason = "there is one at a time, and most are of the large one"
+    reason = "only one exists at a time, and it is usually the large variant"
 )]
 enum Seen {
-    /// Their lengths and last bytes, which mostly differ.
+    /// Fingerprints made of the length and last bytes.
     Few { marks: [u64; FEW], len: usize },
-    /// Their hashes.
+    /// Hashes of the elements.
     Many(HashTable<u64>),
 }
 
 impl<'a> Distinct<'a> {
-    /// Nothing was seen yet; `most` elements will come, if that is known.
     pub(super) fn new(most: Option<usize>, rebuild: &'a Rebuild) -> Self {
         let seen = match most {
             Some(0..=FEW) => Seen::Few { marks: [0; FEW], len: 0 },
@@ -38,7 +37,7 @@ impl<'a> Distinct<'a> {
         Distinct { rebuild, seen }
     }
 
-    /// Whether this element differs from all before it. If not, it may differ nevertheless.
+    /// Returns true if the element is certainly new. False means that it may be a duplicate.
     #[inline]
     pub(super) fn is_new(&mut self, element: Element<'_>) -> bool {
         match &mut self.seen {

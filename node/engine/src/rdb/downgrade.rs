@@ -1,4 +1,4 @@
-//! Converts a `DUMP` payload for a server that does not know its format.
+//! Converts a `DUMP` payload for a server that supports only an older format.
 
 use alloc::vec::Vec;
 
@@ -10,7 +10,7 @@ use crate::keyspace::{Content, Entry, KeyHasher, Rebuild, ValueRef};
 pub struct Downgraded {
     /// The payload for `RESTORE`.
     pub payload: Vec<u8>,
-    /// Hash fields with their deadlines, in milliseconds since the Unix epoch.
+    /// Hash fields with their expiration times, in milliseconds since the Unix epoch.
     pub deadlines: Vec<(Vec<u8>, u64)>,
     /// The value is a stream whose records for idempotent producers were left out.
     pub had_producers: bool,

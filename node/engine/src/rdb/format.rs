@@ -1,15 +1,15 @@
-//! Which version of the format something is written in, and what follows from that.
+//! RDB format versions and their differences.
 //!
 //! ```text
 //! file      "REDIS" and four digits │ "VALKEY" and three digits
-//! payload   the number alone, behind the value
+//! payload   only the number, after the value
 //!
 //!  1 … 17   Redis up to 8.12, and Valkey up to 8
 //! 80 … 82   Valkey from 9 on
 //! ```
 //!
-//! The two agree on the types of values below 22 and on the opcodes from 244 on. The numbers between
-//! have one meaning in a file of Redis and another in one of Valkey.
+//! Redis and Valkey agree on value types below 22 and on opcodes from 244 on. The numbers in
+//! between have different meanings.
 //! Sources: <https://github.com/valkey-io/valkey/blob/unstable/src/rdb.h>,
 //! <https://github.com/redis/redis/blob/unstable/src/rdb.h>.
 
@@ -22,19 +22,19 @@ const VALKEY_MAX: u16 = 82;
 /// Earlier files end without a checksum.
 const CHECKSUM_MIN: u16 = 5;
 
-/// A version of the format that can be read.
+/// A supported RDB version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Format(u16);
 
 impl Format {
-    /// What a file begins with whose values are written as [`save_value`](super::save_value) does:
-    /// it is that of Redis 7.0, and everybody reads it.
+    /// The file header for values written by [`save_value`](super::save_value). It declares the
+    /// Redis 7.0 format, which all later servers read.
     pub(crate) const HEADER: &[u8; 9] = b"REDIS0010";
 
     /// The format of [`Format::HEADER`].
     pub(crate) const OURS: Format = Format(10);
 
-    /// The format with this number.
+    /// Validates a version number.
     ///
     /// # Errors
     /// [`RdbError::Version`] if it is unknown.
@@ -45,10 +45,10 @@ impl Format {
         }
     }
 
-    /// Reads the nine bytes that a file begins with.
+    /// Reads the nine-byte file header.
     ///
     /// # Errors
-    /// That it is no such file, or one of an unknown version.
+    /// Fails if the header is truncated or malformed, or the version is unknown.
     pub(crate) fn read(input: &mut Input<'_>) -> Result<Self, RdbError> {
         let header = input.array::<9>()?;
         let (digits, valkey) = match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY"))
@@ -68,18 +68,17 @@ impl Format {
         }
     }
 
-    /// Whether a file ends with a checksum. Even then it is zero where the writer was told to do
-    /// without.
+    /// Returns whether files end with a checksum field. It is zero if the writer had checksums
+    /// disabled.
     pub(crate) fn has_checksum(self) -> bool {
         self.0 >= CHECKSUM_MIN
     }
 
-    /// Its number.
     pub(crate) fn version(self) -> u16 {
         self.0
     }
 
-    /// The type byte that [`Format::kind`] has turned into `kind`.
+    /// The inverse of [`Format::kind`].
     pub(crate) fn byte_of(kind: u8) -> u8 {
         kind & 0x7f
     }
@@ -88,10 +87,10 @@ impl Format {
         self.0 >= VALKEY_MIN
     }
 
-    /// What a type byte stands for, in the numbering of [`kind`].
+    /// Maps a type byte to the numbering of [`kind`].
     ///
     /// # Errors
-    /// That there is no such type, or none that is supported.
+    /// Fails if the type is unknown or unsupported.
     pub(super) fn kind(self, byte: u8) -> Result<u8, RdbError> {
         let what = match (self.is_valkey(), byte) {
             (_, 0..=7 | 9..=21) | (false, 22..=27 | 34 | 35) => return Ok(byte),

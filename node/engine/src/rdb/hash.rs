@@ -1,4 +1,4 @@
-//! Hashes: plain ones as in Redis 7.0, those of which fields expire as in Redis 7.4.
+//! Hashes: the Redis 7.0 format, or the Redis 7.4 format if fields have TTLs.
 
 use core::ops::Range;
 
@@ -11,10 +11,10 @@ use super::{RdbError, kind, ziplist, zipmap};
 use crate::keyspace::Rebuild;
 use crate::types::{Element, Encoding, Hash};
 
-/// No deadline is later, in milliseconds since the Unix epoch: what Redis allows.
+/// The latest expiration time that Redis allows, in milliseconds since the Unix epoch.
 const DEADLINE_MS_MAX: u64 = (1 << 48) - 2;
 
-pub(super) const BAD_DEADLINE: RdbError = RdbError::Corrupt("deadline");
+pub(super) const BAD_DEADLINE: RdbError = RdbError::Corrupt("expiration time");
 
 /// The type byte of a hash.
 pub(super) fn type_of(hash: &Hash) -> u8 {
@@ -26,7 +26,7 @@ pub(super) fn type_of(hash: &Hash) -> u8 {
     }
 }
 
-/// The type byte of a hash whose deadlines are left out.
+/// The type byte of a hash when field TTLs are omitted.
 pub(super) fn untimed_type_of(hash: &Hash) -> u8 {
     if hash.encoding() == Encoding::Hashtable { kind::HASH } else { kind::HASH_LISTPACK }
 }
@@ -35,7 +35,7 @@ fn tells_deadlines(hash: &Hash, out: &Output<'_>) -> bool {
     hash.is_timed() && out.dialect == Dialect::Newest
 }
 
-/// Appends a hash, as its type byte announces.
+/// Appends a hash in the format of its type byte.
 pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
     save_earliest(hash, out);
     let timed = tells_deadlines(hash, out);
@@ -59,14 +59,14 @@ pub(super) fn save(hash: &Hash, out: &mut Output<'_>) {
     save_records(hash, 0..hash.len(), out);
 }
 
-/// Appends what stands in front of a hash with deadlines.
+/// Appends the earliest expiration time, which precedes a hash with TTLs.
 pub(super) fn save_earliest(hash: &Hash, out: &mut Output<'_>) {
     if tells_deadlines(hash, out) {
         out.bytes.extend_from_slice(&hash.earliest_ms().unwrap_or(0).to_le_bytes());
     }
 }
 
-/// Appends the fields at some places of a big hash.
+/// Appends a range of fields of a hashtable-encoded hash.
 pub(super) fn save_records(hash: &Hash, places: Range<usize>, out: &mut Output<'_>) {
     let earliest_ms = hash.earliest_ms().unwrap_or(0);
     let timed = tells_deadlines(hash, out);
@@ -81,17 +81,18 @@ pub(super) fn save_records(hash: &Hash, places: Range<usize>, out: &mut Output<'
     }
 }
 
-/// Reads a hash of a type.
+/// Reads a hash with type byte `kind`.
 ///
 /// # Errors
-/// That the bytes are not such a hash.
+/// Fails if the input is truncated or is not a valid, non-empty hash.
 pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Hash, RdbError> {
     let hash = match kind {
         kind::HASH_LISTPACK => {
             let bytes = input.string()?;
             let elements = listpack::Elements::new(&bytes)?;
             let (len, size) = (elements.len(), elements.byte_len());
-            // An element has at least a byte behind it that is not kept, and so has the whole.
+            // Subtract what is not stored: at least one trailer byte per element, and the
+            // terminator.
             let size = size.saturating_sub(1 + len.unwrap_or(0));
             load_short(groups(elements), len, size, rebuild)?
         }
@@ -136,7 +137,7 @@ fn load_short<'a>(
     Ok(hash)
 }
 
-/// Fields, values and deadlines.
+/// Reads a listpack of field, value and expiration time triples.
 fn load_short_timed(bytes: &[u8], rebuild: &Rebuild) -> Result<Hash, RdbError> {
     let mut hash = rebuild.hash(Encoding::TimedListpack);
     let elements = listpack::Elements::new(bytes)?;
@@ -155,7 +156,7 @@ fn load_short_timed(bytes: &[u8], rebuild: &Rebuild) -> Result<Hash, RdbError> {
                 value.with_bytes(|value| rebuild.set_field(&mut hash, field, value, at_ms))
             });
         } else {
-            return Err(RdbError::Corrupt("order of deadlines"));
+            return Err(RdbError::Corrupt("order of expiration times"));
         }
     }
     Ok(hash)
@@ -178,7 +179,7 @@ fn load_table(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Hash
     Ok(hash)
 }
 
-/// Reads so many fields, and adds them to a big hash.
+/// Reads `count` fields into a hashtable-encoded hash.
 pub(super) fn load_fields(
     kind: u8,
     earliest_ms: u64,
@@ -205,7 +206,7 @@ pub(super) fn load_fields(
     Ok(())
 }
 
-/// A deadline, of which 0 is none.
+/// Validates an expiration time. 0 means none.
 pub(super) fn deadline(at_ms: u64) -> Result<Option<u64>, RdbError> {
     match at_ms {
         0 => Ok(None),

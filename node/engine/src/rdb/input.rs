@@ -1,11 +1,11 @@
-//! Reading lengths and strings.
+//! Decodes RDB lengths and strings.
 
 use alloc::borrow::Cow;
 
 use super::{RdbError, lzf};
 use crate::types::Element;
 
-/// The bytes that are still to be read.
+/// A cursor over RDB bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Input<'a> {
     rest: &'a [u8],
@@ -16,7 +16,7 @@ pub(crate) struct Input<'a> {
 /// How a length was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// As short as possible, or at least not marked.
+    /// The shortest form, or one that carries no marker.
     Plain,
     /// In the 32-bit form, although a shorter one would do.
     Wide,
@@ -24,16 +24,15 @@ pub(super) enum Form {
     Widest,
 }
 
-/// A string as it was written.
+/// A decoded RDB string.
 pub(super) enum Text<'a> {
-    /// The number of which it is the text.
+    /// An integer-encoded string.
     Integer(i64),
     /// Its bytes, and the form of their length.
     Bytes(Cow<'a, [u8]>, Form),
 }
 
 impl<'a> Text<'a> {
-    /// The same as an element of a collection.
     #[inline]
     pub(super) fn element(&self) -> Element<'_> {
         match self {
@@ -74,7 +73,7 @@ impl<'a> Input<'a> {
         self.rest.is_empty()
     }
 
-    /// The bytes between this place and a later one in the same input.
+    /// Returns the bytes between this cursor and `later`, which must be over the same input.
     pub(crate) fn up_to(&self, later: &Input<'a>) -> &'a [u8] {
         &self.rest[..self.rest.len() - later.rest.len()]
     }
@@ -152,8 +151,8 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// For how many of so many elements room can be made ahead. Were they all as short as can be, there
-    /// could not be many different ones.
+    /// Bounds a declared element count for preallocation. Assumes four input bytes per element,
+    /// because few distinct elements can be shorter.
     pub(super) fn likely(&self, count: usize) -> usize {
         count.min(self.rest.len() / 4)
     }
@@ -163,7 +162,7 @@ impl<'a> Input<'a> {
         self.text().map(Text::into_bytes)
     }
 
-    /// Passes over a string without looking into it.
+    /// Skips a string without decoding it.
     pub(super) fn skip_string(&mut self) -> Result<(), RdbError> {
         let len = match self.length_or_encoding()? {
             Length::Plain(length, _) => length,
@@ -178,7 +177,6 @@ impl<'a> Input<'a> {
         self.take(usize::try_from(len).map_err(|_| RdbError::Truncated)?).map(drop)
     }
 
-    /// A string.
     #[inline]
     pub(super) fn text(&mut self) -> Result<Text<'a>, RdbError> {
         Ok(match self.length_or_encoding()? {

@@ -1,4 +1,4 @@
-//! Lists.
+//! RDB encoding of lists.
 
 use alloc::vec::Vec;
 
@@ -16,12 +16,12 @@ mod node {
     pub const PACKED: u64 = 2;
 }
 
-/// A node of a list takes about so many bytes. A longer element has one to itself.
+/// Target size of a list node. A longer element gets its own node.
 const NODE_BYTES: usize = 8 * 1024;
-/// A list that was written before there were listpacks is long beyond so many bytes.
+/// A list in a pre-listpack format is loaded as a quicklist above this size.
 const SHORT_BYTES_MAX: usize = 8185;
 
-/// Appends a list. What its nodes are is a function of the elements alone.
+/// Appends a list. Node boundaries depend only on the elements, not on the in-memory layout.
 pub(super) fn save(list: &List, out: &mut Output<'_>) {
     if list.encoding() == Encoding::Listpack {
         out.length(1);
@@ -37,9 +37,9 @@ pub(super) fn save(list: &List, out: &mut Output<'_>) {
     save_nodes(list, 0, usize::MAX, out);
 }
 
-/// Something in a long list, on the way from its beginning to its end.
+/// An item produced while splitting a quicklist into RDB nodes.
 enum Part<'a> {
-    /// Elements of a node, packed as in a listpack, and how many they are.
+    /// Listpack-encoded elements of the current node, and their count.
     Elements(&'a [u8], usize),
     /// The node ends here.
     End,
@@ -47,8 +47,8 @@ enum Part<'a> {
     Long(&'a [u8]),
 }
 
-/// Cuts a long list into nodes, from the beginning of one on and until they have so many bytes.
-/// Returns the number of the element behind them.
+/// Splits a quicklist into nodes, starting at the node boundary `from` and stopping after about
+/// `bytes`. Returns the index of the next element.
 fn cut(list: &List, from: usize, bytes: usize, each: &mut dyn FnMut(Part<'_>)) -> usize {
     let (mut next, mut passed, mut open) = (from, 0, 0);
     for (packed, _) in list.packed(from) {
@@ -88,8 +88,8 @@ fn cut(list: &List, from: usize, bytes: usize, each: &mut dyn FnMut(Part<'_>)) -
     next
 }
 
-/// How many nodes a long list has from the beginning of one on, in so many bytes. Returns the number
-/// of the element behind them too.
+/// Counts the nodes in about `bytes` from the node boundary `from`. Returns the index of the next
+/// element, and the count.
 pub(super) fn count_nodes(list: &List, from: usize, bytes: usize) -> (usize, u64) {
     let mut count = 0;
     let next = cut(list, from, bytes, &mut |part| {
@@ -98,8 +98,8 @@ pub(super) fn count_nodes(list: &List, from: usize, bytes: usize) -> (usize, u64
     (next, count)
 }
 
-/// Appends the nodes of a long list from the beginning of one on, until they have so many bytes.
-/// Returns the number of the element behind them.
+/// Appends about `bytes` of nodes from the node boundary `from`. Returns the index of the next
+/// element.
 pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Output<'_>) -> usize {
     let (mut open, mut open_len) = (Vec::new(), 0);
     cut(list, from, bytes, &mut |part| match part {
@@ -115,7 +115,7 @@ pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Outpu
                 listpack.finish();
             };
             if open_len == list.len() {
-                // An only node is a short list, unless it is marked.
+                // A single node would load as a listpack, so mark it with the 64-bit length form.
                 let mut only = Vec::new();
                 pack(&mut only);
                 save_length_widest(only.len() as u64, out.bytes);
@@ -127,8 +127,8 @@ pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Outpu
             open_len = 0;
         }
         Part::Long(packed) => {
-            // So long a text has a head of five bytes, of which four are its length.
-            let head = packed.split_first_chunk::<5>().expect("it is longer");
+            // A string of this size has a five-byte header: one tag byte and the length.
+            let head = packed.split_first_chunk::<5>().expect("a long element has a five-byte header");
             let ([_, len @ ..], text) = head;
             out.length(node::PLAIN);
             out.plain(&text[..u32::from_le_bytes(*len) as usize]);
@@ -136,10 +136,10 @@ pub(super) fn save_nodes(list: &List, from: usize, bytes: usize, out: &mut Outpu
     })
 }
 
-/// Reads a list of a type.
+/// Reads a list with type byte `kind`.
 ///
 /// # Errors
-/// That the bytes are not such a list.
+/// Fails if the input is truncated or is not a valid, non-empty list.
 pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<List, RdbError> {
     if kind == kind::LIST {
         return load_nodes(input, rebuild);
@@ -178,7 +178,7 @@ fn load_nodes(input: &mut Input<'_>, rebuild: &Rebuild) -> Result<List, RdbError
     filled(list, len)
 }
 
-/// Reads a node of a long list, and appends what is in it.
+/// Reads one node and appends its elements to a quicklist.
 pub(super) fn load_node(list: &mut List, input: &mut Input<'_>) -> Result<(), RdbError> {
     let container = input.length()?;
     append_node(list, container, &input.text()?)
@@ -211,7 +211,7 @@ fn push(list: &mut List, element: Element<'_>) {
     list.append_packed(&packed, 1);
 }
 
-/// A list that becomes a long one when it is too long for a short one.
+/// Builds a list, converting it to a quicklist when it outgrows a listpack.
 struct Growing {
     list: List,
     packed: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Listpacks: a row of elements in one buffer.
+//! Listpacks: Redis's compact sequence of elements in one buffer.
 //!
 //! ```text
 //! total bytes u32 │ elements u16, 65535 if more │ element, its size backwards │ … │ 0xFF
@@ -42,7 +42,7 @@ impl<'a> Listpack<'a> {
         self.push(Element::of(text));
     }
 
-    /// Appends so many elements that look as they do in a listpack, each with its size behind it.
+    /// Appends `count` elements that are already listpack-encoded, including their trailing sizes.
     pub(super) fn extend(&mut self, packed: &[u8], count: usize) {
         self.out.extend_from_slice(packed);
         self.len += count;
@@ -58,8 +58,8 @@ impl<'a> Listpack<'a> {
     }
 }
 
-/// The elements of a listpack as they stand there, each with its size behind it, and how many they
-/// are; `None` if one is written otherwise than it would be here.
+/// Validates a listpack and returns its encoded elements and their count, or `None` if an element
+/// is not in canonical encoding.
 pub(super) fn packed(bytes: &[u8]) -> Result<Option<(&[u8], usize)>, RdbError> {
     let mut elements = Elements::new(bytes)?;
     let (mut count, mut alike) = (0, true);
@@ -74,7 +74,7 @@ pub(super) fn packed(bytes: &[u8]) -> Result<Option<(&[u8], usize)>, RdbError> {
     Ok(alike.then(|| (&bytes[HEADER..bytes.len() - 1], count)))
 }
 
-/// Appends an element as it stands in a listpack.
+/// Appends one listpack-encoded element.
 pub(super) fn push_packed(out: &mut Vec<u8>, element: Element<'_>) {
     let encoded = Encoded::new(element);
     encoded.append(out);
@@ -157,7 +157,7 @@ impl<'a> Iterator for Elements<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        // What ends too early here is not to be mended by more bytes.
+        // The enclosing string is complete, so truncation here means corruption.
         self.read().map_err(|_| BAD).transpose()
     }
 }

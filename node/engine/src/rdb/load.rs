@@ -1,4 +1,4 @@
-//! Reading values.
+//! Decodes RDB values.
 
 use alloc::boxed::Box;
 
@@ -8,11 +8,11 @@ use super::{Loaded, RdbError, hash, kind, list, set, sorted_set, stream, timed_s
 use crate::keyspace::{Content, Entry, Rebuild, StringRef, StringValue, Value};
 use crate::types::Element;
 
-/// Reads a value of a type.
+/// Reads a value with type byte `kind`.
 ///
 /// # Errors
-/// [`RdbError::Truncated`] if the bytes end too early, and only then; others if they are not such a
-/// value, or one that is not supported.
+/// Returns [`RdbError::Truncated`] if and only if the input ends early, and other errors for a
+/// malformed or unsupported value.
 pub(crate) fn load_value(
     kind: u8,
     input: &mut Input<'_>,
@@ -22,7 +22,7 @@ pub(crate) fn load_value(
     Ok(Loaded { value: content.into_value(), raw })
 }
 
-/// Reads the value of a key, and makes an entry of both. A short string is copied only once.
+/// Reads a value directly into an entry for `key`, copying a short string only once.
 ///
 /// # Errors
 /// As [`load_value`].
@@ -95,7 +95,7 @@ fn load_string(input: &mut Input<'_>) -> Result<(Content<'static>, bool), RdbErr
     Ok((Content::Owned(Value::String(value)), raw))
 }
 
-/// A string in the form that it had, and whether it had been changed in place.
+/// Returns a string in its original encoding, and whether it was `raw`.
 fn string_of<'a>(text: &'a Text<'_>) -> (StringRef<'a>, bool) {
     match text {
         Text::Integer(value) => (StringRef::Integer(*value), false),
@@ -104,7 +104,7 @@ fn string_of<'a>(text: &'a Text<'_>) -> (StringRef<'a>, bool) {
     }
 }
 
-/// Up to how many elements are put in order one by one, if a short collection has them in another.
+/// Maximum size of a compact collection into which out-of-order elements are inserted one by one.
 /// Redis writes them in order.
 pub(super) const DISORDERED_MAX: usize = 4096;
 
@@ -113,13 +113,13 @@ pub(super) fn filled<T>(collection: T, len: usize) -> Result<T, RdbError> {
     if len == 0 { Err(RdbError::Empty) } else { Ok(collection) }
 }
 
-/// Refuses an element that was there already.
+/// Rejects a duplicate element.
 #[inline]
 pub(super) fn fresh(is_new: bool) -> Result<(), RdbError> {
     if is_new { Ok(()) } else { Err(RdbError::Corrupt("collection with a repeated element")) }
 }
 
-/// Elements in groups, such as pairs.
+/// Groups elements into arrays of `LEN`, such as field-value pairs.
 pub(super) fn groups<'a, const LEN: usize>(
     mut elements: impl Iterator<Item = Result<Element<'a>, RdbError>> + Clone,
 ) -> impl Iterator<Item = Result<[Element<'a>; LEN], RdbError>> + Clone {

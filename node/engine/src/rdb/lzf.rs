@@ -1,25 +1,26 @@
-//! The compression of `LibLZF`, both ways.
+//! LZF compression and decompression (the `LibLZF` format).
 //!
 //! ```text
-//! 000nnnnn, n + 1 bytes                 these bytes
-//! nnndddddd dddddddd                    n + 2 bytes again from d + 1 back
-//! 111ddddd nnnnnnnn dddddddd            n + 9 bytes again from d + 1 back
+//! 000nnnnn, n + 1 bytes                 literal run
+//! nnnddddd dddddddd                     copy n + 2 bytes from distance d + 1
+//! 111ddddd nnnnnnnn dddddddd            copy n + 9 bytes from distance d + 1
 //! ```
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// The most bytes that one step stands for.
+/// Maximum length of a literal run, and of a back-reference.
 const LITERAL_MAX: usize = 32;
 const REPEATED_MAX: usize = 264;
 /// The highest compression ratio: a repetition takes three bytes.
 pub(super) const RATIO_MAX: usize = REPEATED_MAX / 3;
-/// How far back a repetition may be.
+/// Maximum distance of a back-reference.
 const BACK_MAX: usize = 8192;
 
-/// The `whole` bytes that `packed` stands for; `None` if it stands for anything else.
+/// Decompresses `packed`. Returns `None` unless it is valid and yields exactly `expanded_len`
+/// bytes.
 pub(super) fn expand(packed: &[u8], whole: usize) -> Option<Vec<u8>> {
-    // Three bytes stand for 264 at most: more memory than that is not taken.
+    // Three input bytes yield at most 264, so never allocate more than that.
     if whole > packed.len().checked_mul(RATIO_MAX)? {
         return None;
     }
@@ -53,12 +54,12 @@ pub(super) fn expand(packed: &[u8], whole: usize) -> Option<Vec<u8>> {
     (out.len() == whole).then_some(out)
 }
 
-/// Appends `len` bytes that stand `back` bytes before them, some of which may just be written.
+/// Copies `len` bytes from `distance` bytes back. The source may overlap the output.
 fn repeat(out: &mut Vec<u8>, back: usize, len: usize) -> Option<()> {
     let from = out.len().checked_sub(back)?;
     let mut left = len;
     while left > 0 {
-        // What is there repeats itself every `back` bytes, so each round can copy all of it.
+        // The data has period `distance`, so each round can copy everything written since `from`.
         let part = left.min(out.len() - from);
         out.extend_from_within(from..from + part);
         left -= part;
@@ -66,29 +67,30 @@ fn repeat(out: &mut Vec<u8>, back: usize, len: usize) -> Option<()> {
     Some(())
 }
 
-/// As a power of two, how many places in the text are remembered by what stands there.
+/// Base-2 logarithm of the size of the match table.
 const PLACES_BITS: u32 = 13;
 
-/// Compresses texts, one after the other.
+/// A reusable LZF compressor.
 #[derive(Debug)]
 pub(crate) struct Compressor {
-    /// Where three bytes with this hash stood last, counted from the first text on.
+    /// Last position of each three-byte hash, counted across all inputs.
     places: Box<[u32; 1 << PLACES_BITS]>,
-    /// Where the present text begins in that count. What was remembered of earlier ones is below.
+    /// Position of the current input. Smaller table entries are from earlier inputs and are
+    /// ignored.
     base: u32,
     packed: Vec<u8>,
 }
 
 impl Default for Compressor {
     fn default() -> Self {
-        let places = alloc::vec![0; 1 << PLACES_BITS].try_into().expect("they are so many");
+        let places = alloc::vec![0; 1 << PLACES_BITS].try_into().expect("the vector has the length of the array");
         Compressor { places, base: 1, packed: Vec::new() }
     }
 }
 
 impl Compressor {
-    /// The text compressed; `None` if that would not save four bytes at least. It depends on the text
-    /// alone.
+    /// Compresses `text`, or returns `None` if that saves fewer than four bytes. The output does
+    /// not depend on earlier inputs.
     pub(super) fn compress(&mut self, text: &[u8]) -> Option<&[u8]> {
         let most = text.len().checked_sub(4)?;
         let len = u32::try_from(text.len()).ok().filter(|len| *len < 1 << 30)?;
@@ -108,7 +110,7 @@ impl Compressor {
                 at - before <= BACK_MAX && text[*before..*before + 3] == four[..3]
             });
             let Some(before) = found else {
-                // Where nothing repeats itself, less and less is looked at.
+                // Skip ahead faster in incompressible data.
                 misses += 1;
                 at += 1 + misses / 32;
                 continue;
@@ -146,7 +148,7 @@ impl Compressor {
     }
 }
 
-/// How many bytes two texts have in common at their beginning.
+/// Returns the length of the common prefix.
 fn common(one: &[u8], other: &[u8]) -> usize {
     let (words, _) = other.as_chunks::<8>();
     for (nth, (a, b)) in one.as_chunks::<8>().0.iter().zip(words).enumerate() {
@@ -191,7 +193,7 @@ mod tests {
     fn nothing_is_remembered_of_earlier_texts() {
         let mut used = Compressor::default();
         let text = b"one text and one text and one text";
-        let first = used.compress(text).expect("it repeats itself").to_vec();
+        let first = used.compress(text).expect("the text is compressible").to_vec();
         assert_eq!(used.compress(b"and one text that is another"), None);
         assert_eq!(used.compress(text), Some(&*first));
         used.base = u32::MAX - 3;

@@ -1,4 +1,4 @@
-//! Values as Redis and Valkey write them into `dump.rdb` and into the payload of `DUMP`.
+//! The RDB encoding of values, as Redis and Valkey use it in `dump.rdb` and in `DUMP` payloads.
 //!
 //! ```text
 //! length   00xxxxxx │ 01xxxxxx x8 │ 0x80 u32 big-endian │ 0x81 u64 big-endian
@@ -7,35 +7,36 @@
 //!    0 string
 //!    2 set           11 set of sorted integers    20 set as a listpack
 //!    4 hash          16 hash as a listpack        13 as a ziplist, 9 as a zipmap
-//!   24 hash with deadlines: the earliest of them in ms as u64, how many fields, and for each
-//!      0 or 1 more than its deadline is later than the earliest, field, value
-//!   25 hash with deadlines: the earliest or 0, a listpack of field, value, deadline in ms or 0
-//!   35 set with deadlines: the same without values
-//!   34 set with deadlines: the earliest or 0, a listpack of member, deadline in ms or 0
+//!   24 hash with TTLs: earliest expiration in ms as u64, field count, then for each field
+//!      (expiration - earliest + 1) or 0 for none, field, value
+//!   25 hash with TTLs: earliest or 0, a listpack of field, value, expiration in ms or 0
+//!   35 set with TTLs: like 24, without values
+//!   34 set with TTLs: earliest or 0, a listpack of member, expiration in ms or 0
 //!    5 sorted set    17 sorted set as a listpack  12 as a ziplist, 3 with scores as text
 //!   18 list of nodes: 1 and a plain element, or 2 and a listpack
 //!    1 list of elements, 10 one ziplist, 14 several of them
 //!   19 stream, others for earlier and later versions: see `stream`
 //! ```
 //!
-//! All of them are read; the first column is written. That is what Redis 7.0 can load, but for types
-//! 24 and 25, which came with Redis 7.4: a file in which a hash has deadlines cannot be loaded by an
-//! older server, nor by Valkey. So it is with sets of which members expire, of Redis 8.12, and with
-//! streams that know their producers or have entries which were given back, of Redis 8.6 and 8.8.
+//! All of these types are read, and those in the first column are written. Redis 7.0 can load the
+//! output, with these exceptions: hashes with field TTLs (types 24 and 25) need Redis 7.4 and
+//! cannot be loaded by Valkey; sets with member TTLs need Redis 8.12; streams with idempotent
+//! producers need Redis 8.6, and those with entries released by `XNACK` need 8.8.
 //!
-//! A snapshot has to bring back more than Redis cares for: the order of elements, and whatever
-//! `OBJECT ENCODING` could tell. Where the format leaves no place for that, a length is written
-//! longer than needed, which every reader of the format accepts:
+//! A snapshot must preserve more than Redis does: element order and everything that
+//! `OBJECT ENCODING` reveals. Where the format has no field for this, a length is written in a
+//! wider form than necessary, which every RDB reader accepts:
 //!
 //! * a string in the 32-bit form was changed in place (`raw`);
-//! * a string in the 64-bit form is the text of an integer that is not kept as one;
+//! * a string in the 64-bit form is numeric but not integer-encoded;
 //! * a set whose number of members is in the 32-bit form is packed (`listpack`), and one in the
 //!   64-bit form has integers only (`intset`), in insertion order;
 //! * a list of one plain node, or of one listpack in the 64-bit form, is a long list (`quicklist`).
 //!
-//! Reading trusts nothing: any bytes give a value or an error, memory is taken only for bytes that
-//! are there, and a value is refused if it is empty, repeats a member or has a score that is not a
-//! number. [`RdbError::Truncated`] means that more bytes could mend it, and nothing else.
+//! The reader does not trust its input. Any bytes yield a value or an error, allocations are
+//! bounded by the input size, and a value is rejected if it is empty, repeats a member or has a NaN
+//! score. [`RdbError::Truncated`] is returned only if more input could complete the value.
+//!
 //! Source: <https://github.com/redis/redis/blob/7.2/src/rdb.h>.
 
 mod crc64;
@@ -51,9 +52,9 @@ mod lzf;
 mod module;
 mod output;
 mod parts;
-#[allow(dead_code, reason = "the writer of files is about to use it")]
+#[allow(dead_code, reason = "reserved for the RDB file writer")]
 mod pieces;
-#[allow(dead_code, reason = "the reader of files is about to use it")]
+#[allow(dead_code, reason = "reserved for the RDB file reader")]
 mod record;
 mod save;
 mod set;
@@ -88,14 +89,14 @@ use core::fmt;
 
 use crate::keyspace::{Entry, Rebuild, ValueRef};
 
-/// The version that brought libraries of functions: that of Redis 7.0.
+/// The RDB version that introduced function libraries (Redis 7.0).
 const VERSION_OF_FUNCTIONS: u16 = 10;
-/// What comes before the text of a library.
+/// Opcode of a function library.
 pub(crate) const FUNCTION: u8 = 0xf5;
-/// The same in the releases that led to Redis 7.0, with other fields behind it.
+/// Opcode of a function in Redis 7.0 release candidates, which has a different layout.
 pub(crate) const FUNCTION_BEFORE_RELEASE: u8 = 0xf6;
 
-/// Types of values, as numbered on disk.
+/// RDB value type bytes.
 pub(crate) mod kind {
     pub const STRING: u8 = 0;
     /// Redis before 3.2: the elements one by one.
@@ -105,7 +106,7 @@ pub(crate) mod kind {
     pub const SORTED_SET_PRINTED: u8 = 3;
     pub const HASH: u8 = 4;
     pub const SORTED_SET: u8 = 5;
-    /// Candidates of Redis 4.0.
+    /// Redis 4.0 release candidates.
     pub const MODULE_EARLY: u8 = 6;
     pub const MODULE: u8 = 7;
     /// Redis before 2.6.
@@ -113,7 +114,7 @@ pub(crate) mod kind {
     /// Redis before 3.2.
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTEGERS: u8 = 11;
-    /// Redis before 7.0, as the next two.
+    /// Redis before 7.0, like the next two.
     pub const SORTED_SET_ZIPLIST: u8 = 12;
     pub const HASH_ZIPLIST: u8 = 13;
     pub const LIST_ZIPLISTS: u8 = 14;
@@ -122,61 +123,61 @@ pub(crate) mod kind {
     pub const HASH_LISTPACK: u8 = 16;
     pub const SORTED_SET_LISTPACK: u8 = 17;
     pub const LIST: u8 = 18;
-    /// Redis 7.0: without the time when a consumer last got an entry.
+    /// Redis 7.0: without consumers' active times.
     pub const STREAM_OF_7_0: u8 = 19;
-    /// Redis 7.2 and later, as the next.
+    /// Redis 7.2 and later, like the next.
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM: u8 = 21;
-    /// Candidates of Redis 7.4: each deadline in full.
+    /// Redis 7.4 release candidates: absolute expiration times.
     pub const HASH_DEADLINES_EARLY: u8 = 22;
-    /// The same: without the earliest deadline in front.
+    /// Redis 7.4 release candidates: without the leading earliest expiration time.
     pub const HASH_LISTPACK_DEADLINES_EARLY: u8 = 23;
     pub const HASH_DEADLINES: u8 = 24;
     pub const HASH_LISTPACK_DEADLINES: u8 = 25;
-    /// Redis 8.6: with what producers sent.
+    /// Redis 8.6: with idempotent producer state.
     pub const STREAM_OF_8_6: u8 = 26;
-    /// Redis 8.8: with entries that consumers gave back.
+    /// Redis 8.8: with entries released by `XNACK`.
     pub const STREAM_OF_8_8: u8 = 27;
-    /// Redis 8.12, as the next.
+    /// Redis 8.12, like the next.
     pub const SET_LISTPACK_DEADLINES: u8 = 34;
     pub const SET_DEADLINES: u8 = 35;
-    /// Valkey's own type 22. What is beyond the types of Redis never stands in a file.
+    /// Valkey's type 22, remapped to avoid Redis's type 22. This number never appears in a file.
     pub const HASH_OF_VALKEY: u8 = 128 + 22;
 }
 
-/// Why bytes are not what they should be.
+/// Why RDB data could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RdbError {
-    /// They end too early.
+    /// The input ends early. More bytes could complete it.
     Truncated,
-    /// They contradict the format; what was being read.
+    /// The input is malformed. Names the item being read.
     Corrupt(&'static str),
     /// A collection without elements, which some Redis releases have saved. The input is past its end.
     Empty,
-    /// A type of value that this version does not know.
+    /// An unknown value type.
     UnknownType(u8),
-    /// Something that servers write and this one has not; what it is.
+    /// A valid Redis or Valkey feature that Quoris does not implement. Names the feature.
     Unsupported(&'static str),
     /// A value of a module.
     Module(ModuleName),
-    /// The version is newer than this one.
+    /// An unknown RDB version.
     Version(u16),
-    /// Decompressing them would exceed the memory limit of the reader.
+    /// Decompression would exceed the reader's memory limit.
     TooLarge,
-    /// The checksum is that of other bytes.
+    /// The checksum does not match.
     Checksum,
 }
 
 impl fmt::Display for RdbError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Truncated => f.write_str("the data ends too early"),
+            Self::Truncated => f.write_str("unexpected end of data"),
             Self::Corrupt(what) => write!(f, "malformed {what}"),
             Self::Empty => f.write_str("malformed collection without elements"),
-            Self::UnknownType(kind) => write!(f, "unknown type of value {kind}"),
+            Self::UnknownType(kind) => write!(f, "unknown value type {kind}"),
             Self::Unsupported(what) => write!(f, "{what}, which is not supported"),
             Self::Module(name) => write!(f, "a value of the module {name}, which is not supported"),
-            Self::Version(version) => write!(f, "unknown version {version} of the RDB format"),
+            Self::Version(version) => write!(f, "unknown RDB version {version}"),
             Self::TooLarge => f.write_str("the decompressed value exceeds the memory limit"),
             Self::Checksum => f.write_str("the checksum does not match"),
         }
@@ -185,7 +186,7 @@ impl fmt::Display for RdbError {
 
 impl core::error::Error for RdbError {}
 
-/// The payload that `DUMP` answers: type, value, version, checksum.
+/// Builds a `DUMP` payload: type, value, version, checksum.
 pub(crate) fn dump(entry: &Entry) -> Vec<u8> {
     let kind = match (entry.value(), type_of(entry)) {
         (ValueRef::Stream(stream), kind::STREAM_OF_7_0) if stream::has_active_times(stream) => {
@@ -200,8 +201,8 @@ pub(crate) fn dump(entry: &Entry) -> Vec<u8> {
     out
 }
 
-/// The payload of `DUMP` for any server since Redis 7.0. What those do not know is left out; deadlines
-/// of fields go to `deadlines`.
+/// Builds a `DUMP` payload that Redis 7.0 and later accept, omitting newer features. Hash field
+/// TTLs are appended to `field_ttls` instead.
 pub(crate) fn dump_for_all(entry: &Entry, deadlines: &mut Vec<(Vec<u8>, u64)>) -> Vec<u8> {
     let mut out = Vec::new();
     out.push(type_in(Dialect::Redis7, entry));
@@ -212,8 +213,8 @@ pub(crate) fn dump_for_all(entry: &Entry, deadlines: &mut Vec<(Vec<u8>, u64)>) -
     out
 }
 
-/// The version that brought a type: the payload of a dump has it, so that every server that can read
-/// the value takes it.
+/// Returns the oldest RDB version that has this type. A payload carries it, so that every server
+/// that can read the value accepts it.
 fn version_of(kind: u8) -> u16 {
     match kind {
         kind::SET_DEADLINES => 17,
@@ -225,7 +226,7 @@ fn version_of(kind: u8) -> u16 {
     }
 }
 
-/// The payload that `FUNCTION DUMP` answers: libraries, version, checksum.
+/// Builds a `FUNCTION DUMP` payload: libraries, version, checksum.
 pub(crate) fn dump_functions<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     for source in sources {
@@ -236,18 +237,18 @@ pub(crate) fn dump_functions<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec
     out
 }
 
-/// Puts version and checksum behind type and value.
+/// Appends the version and checksum.
 pub(crate) fn seal(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&version.to_le_bytes());
     let checksum = crc64(0, payload);
     payload.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// The value in a payload of `DUMP`, and the bytes that decompression produced: at most `limit`.
+/// Decodes a `DUMP` payload. Also returns the number of decompressed bytes, at most `limit`.
 ///
 /// # Errors
-/// [`RdbError::Version`] or [`RdbError::Checksum`] if it is no payload for this version, others if
-/// the value in it is malformed.
+/// Returns [`RdbError::Version`] or [`RdbError::Checksum`] for an invalid footer, and other errors
+/// for a malformed value.
 pub(crate) fn restore(
     payload: &[u8],
     rebuild: &Rebuild,
@@ -262,15 +263,15 @@ pub(crate) fn restore(
     if input.is_empty() { Ok((loaded, expanded)) } else { Err(RdbError::Corrupt("end of payload")) }
 }
 
-/// What a payload holds, without version and checksum.
+/// Verifies a payload's footer and returns the bytes before it.
 ///
 /// # Errors
-/// [`RdbError::Version`] or [`RdbError::Checksum`].
+/// Returns [`RdbError::Version`] or [`RdbError::Checksum`] for an invalid footer.
 pub(crate) fn unsealed(payload: &[u8]) -> Result<&[u8], RdbError> {
     opened(payload).map(|(_, body)| body)
 }
 
-/// What a payload holds, and in which format.
+/// Verifies a payload's footer and returns its format and body.
 fn opened(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
     let Some((signed, checksum)) = payload.split_last_chunk::<8>() else {
         return Err(RdbError::Checksum);
@@ -285,10 +286,9 @@ fn opened(payload: &[u8]) -> Result<(Format, &[u8]), RdbError> {
     Ok((format, body))
 }
 
-/// A value that was read.
+/// A decoded value.
 #[derive(Debug)]
 pub(crate) struct Loaded {
-    /// The value.
     pub value: crate::keyspace::Value,
     /// Whether it is a string that was changed in place.
     pub raw: bool,

@@ -1,8 +1,8 @@
-//! What modules have written: told by their names, and passed over.
+//! Redis module data: identified by name and skipped.
 //!
 //! ```text
-//! number of a module's type   nine characters of six bits each, ten bits of version
-//! values, up to 0             1 or 2 and a length │ 3 and a float │ 4 and a double │ 5 and a string
+//! module type ID      nine 6-bit characters, then a 10-bit version
+//! values, ended by 0  1 or 2 and a length │ 3 and a float │ 4 and a double │ 5 and a string
 //! ```
 
 use core::fmt;
@@ -10,7 +10,7 @@ use core::fmt;
 use super::RdbError;
 use super::input::Input;
 
-/// What the characters of a name are numbered by.
+/// The alphabet of module type names.
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// The name of a module's type, such as `ReJSON-RL`.
@@ -18,7 +18,7 @@ const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxy
 pub struct ModuleName([u8; 9]);
 
 impl ModuleName {
-    /// The name within a type's number.
+    /// Extracts the name from a module type ID.
     pub(super) fn of(number: u64) -> Self {
         let letter = |at: usize| LETTERS[(number >> (10 + 6 * (8 - at))) as usize & 63];
         ModuleName(core::array::from_fn(letter))
@@ -37,7 +37,7 @@ impl fmt::Debug for ModuleName {
     }
 }
 
-/// Passes over what a module has written.
+/// Skips a module's values, up to and including the terminator.
 pub(super) fn skip_values(input: &mut Input<'_>) -> Result<(), RdbError> {
     loop {
         match input.length()? {
@@ -46,7 +46,7 @@ pub(super) fn skip_values(input: &mut Input<'_>) -> Result<(), RdbError> {
             3 => drop(input.take(4)?),
             4 => drop(input.take(8)?),
             5 => input.skip_string()?,
-            _ => return Err(RdbError::Corrupt("data of a module")),
+            _ => return Err(RdbError::Corrupt("module data")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Writing lengths and strings.
+//! Encodes RDB lengths and strings.
 
 use alloc::vec::Vec;
 
@@ -31,34 +31,33 @@ pub(super) fn save_length_widest(length: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&length.to_be_bytes());
 }
 
-/// Appends a string; the text of a small integer takes a few bytes.
+/// Appends a string, integer-encoded if it is a small number.
 pub(crate) fn save_string(bytes: &[u8], out: &mut Vec<u8>) {
     Output::new(out, None).string(bytes);
 }
 
-/// Who is to understand what is written.
+/// Which servers must be able to read the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Dialect {
-    /// Whoever knows all types: nothing is left out.
+    /// Uses all types and loses no data.
     #[default]
     Newest,
-    /// Redis 7.0 and all that came after it, Valkey too. Deadlines of fields and of members are left
-    /// out, what a stream knows of its producers, and entries that nobody holds any more.
+    /// Redis 7.0 and later, and Valkey. Omits field and member TTLs, idempotent producer state, and
+    /// pending entries without an owner.
     Redis7,
 }
 
-/// How values are written.
+/// Options for encoding values.
 #[derive(Debug, Default)]
 pub(crate) struct Style<'a> {
-    /// Compresses long strings, if there is one.
+    /// Compresses long strings if present.
     pub(crate) compressor: Option<&'a mut Compressor>,
-    /// See [`Dialect`].
     pub(crate) dialect: Dialect,
-    /// Where the fields and deadlines go that a dialect leaves out, if anywhere.
+    /// Collects the field TTLs that the dialect omits.
     pub(crate) deadlines: Option<&'a mut Vec<(Vec<u8>, u64)>>,
 }
 
-/// What values are written to.
+/// An RDB output buffer with its options.
 #[derive(Debug)]
 pub(super) struct Output<'a> {
     pub(super) bytes: &'a mut Vec<u8>,
@@ -77,7 +76,7 @@ impl<'a> Output<'a> {
         Output { bytes, compressor, dialect, deadlines }
     }
 
-    /// Notes the deadline of a field that is left out.
+    /// Records a field TTL that the dialect omits.
     pub(super) fn left_out(&mut self, field: Element<'_>, deadline_ms: Option<u64>) {
         if let (Some(deadlines), Some(at_ms)) = (&mut self.deadlines, deadline_ms) {
             deadlines.push((field.to_vec(), at_ms));
@@ -90,7 +89,7 @@ impl<'a> Output<'a> {
         save_length(length, self.bytes);
     }
 
-    /// Appends a string; the text of a small integer takes a few bytes.
+    /// Appends a string, integer-encoded if it is a small number.
     #[inline]
     pub(super) fn string(&mut self, bytes: &[u8]) {
         self.element(Element::of(bytes));
@@ -129,7 +128,7 @@ impl<'a> Output<'a> {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Appends a string of the bytes that `write` appends.
+    /// Appends a string whose contents `write` produces in place.
     pub(super) fn written(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         // Most lengths take two bytes.

@@ -1,16 +1,16 @@
-//! A big value in parts, each of which can be read on its own.
+//! Splits a large value into chunks that can be decoded one at a time.
 //!
 //! ```text
-//! string       length of the whole │ number of bytes │ some of its bytes
+//! string       total length │ chunk length │ bytes
 //! list         number of nodes │ nodes as in a file
-//! set          1 if all are integers, else 0 │ [earliest deadline] │ number of members │ members
-//! hash         [earliest deadline] │ number of fields │ fields and values
-//! sorted set   number of members │ members and scores, from the last on
-//! stream       see `stream/parts.rs`
+//! set          1 if all are integers, else 0 │ [earliest expiration] │ member count │ members
+//! hash         [earliest expiration] │ field count │ fields and values
+//! sorted set   member count │ members and scores, in descending order
+//! stream       see `stream/chunks.rs`
 //! ```
 //!
-//! A value consists of its parts one after the other. What has been read so far is a value of its own at
-//! any time, so that a snapshot can hold it.
+//! A value is the concatenation of its chunks. Every prefix is itself a valid value, so a snapshot
+//! can contain a partly loaded one.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -24,12 +24,12 @@ use super::{RdbError, hash, kind, list, set, sorted_set, stream, timed_set, type
 use crate::keyspace::{Entry, Rebuild, StringRef, StringValue, Value, ValueRef};
 use crate::types::{Encoding, Hash, List, Set, SortedSet, Stream};
 
-/// A part ends after so many elements, or so many bytes; it has at least one element.
+/// A chunk ends after this many elements or bytes, but has at least one element.
 const ELEMENTS: usize = 256;
 const BYTES: usize = 1 << 15;
 const STRING_BYTES: usize = 1 << 17;
 
-/// Whether a value is written in parts: it is so big that writing it at once would take long.
+/// Returns whether a value is too large to encode in one step and supports chunking.
 pub(crate) fn has_parts(value: ValueRef<'_>) -> bool {
     super::is_big(value)
         && match value {
@@ -41,10 +41,10 @@ pub(crate) fn has_parts(value: ValueRef<'_>) -> bool {
         }
 }
 
-/// How far a value has been written.
+/// Progress of encoding a value in chunks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Parts {
-    /// So many elements or bytes.
+    /// Number of elements or bytes written.
     from: usize,
     stream: PartPlace,
 }
@@ -55,13 +55,13 @@ impl Parts {
         self.from == 0 && matches!(self.stream, PartPlace::Start)
     }
 
-    /// Appends the next part of an entry's value, which has parts and has not changed since the first.
-    /// Returns how many elements are in it, and whether it was the last.
+    /// Appends the next chunk. The value must satisfy [`needs_chunks`] and must not change between
+    /// calls. Returns the number of elements written and whether this was the last chunk.
     pub(crate) fn write(&mut self, entry: &Entry, out: &mut Vec<u8>) -> (usize, bool) {
         save_head(entry, out);
         let (out, from) = (&mut Output::new(out, None), self.from);
         let (end, len) = match entry.value() {
-            ValueRef::String(StringRef::Integer(_)) => unreachable!("it is not big"),
+            ValueRef::String(StringRef::Integer(_)) => unreachable!("integers are never chunked"),
             ValueRef::String(StringRef::Bytes(bytes)) => {
                 let end = bytes.len().min(from + STRING_BYTES);
                 out.length(bytes.len() as u64);
@@ -103,8 +103,8 @@ impl Parts {
 
 type Places = core::ops::Range<usize>;
 
-/// Appends the number of elements in a part behind its head, and the elements. Returns where the part
-/// ends, and the length of the whole.
+/// Appends a chunk's element count and elements. Returns the end index of the chunk and the total
+/// length.
 fn write_elements(
     len: usize,
     from: usize,
@@ -124,7 +124,7 @@ fn write_elements(
     (next, len)
 }
 
-/// Appends what a part of a value begins with, before the number of its elements.
+/// Appends the chunk header that precedes the element count.
 fn save_head(entry: &Entry, out: &mut Vec<u8>) {
     match entry.value() {
         ValueRef::Set(set) => {
@@ -138,7 +138,7 @@ fn save_head(entry: &Entry, out: &mut Vec<u8>) {
     }
 }
 
-/// The type byte of a part.
+/// Returns the type byte of a value's chunks.
 pub(crate) fn type_of_part(entry: &Entry) -> u8 {
     match entry.value() {
         ValueRef::Stream(_) => kind::STREAM,
@@ -146,10 +146,10 @@ pub(crate) fn type_of_part(entry: &Entry) -> u8 {
     }
 }
 
-/// Reads the first part of a value.
+/// Creates a value from its first chunk.
 ///
 /// # Errors
-/// That the bytes are none.
+/// Fails if the input is not a valid chunk of type `kind`.
 pub(crate) fn load_first_part(
     kind: u8,
     string_bytes_max: usize,
@@ -160,7 +160,7 @@ pub(crate) fn load_first_part(
         kind::STRING => {
             let len = usize::try_from(input.length()?).unwrap_or(usize::MAX);
             let bytes = input.string()?;
-            // What is announced is only a hint at how much room it will need.
+            // The declared length is only a capacity hint.
             let mut string = Vec::with_capacity(len.min(string_bytes_max).max(bytes.len()));
             string.extend_from_slice(&bytes);
             Ok(Value::String(StringValue::Bytes(string)))
@@ -200,18 +200,17 @@ pub(crate) fn load_first_part(
     }
 }
 
-/// Reads a further part into the entry that the ones before have made; not one of a string, for which
-/// [`load_bytes`] is there.
+/// Appends a later chunk to a partly loaded collection. For strings, use [`load_string_chunk`].
 ///
 /// # Errors
-/// That the bytes are none, or do not belong to this value.
+/// Fails if the input is not a valid chunk or does not match the value's type and encoding.
 pub(crate) fn load_next_part(
     kind: u8,
     entry: &mut Entry,
     input: &mut Input<'_>,
     rebuild: &Rebuild,
 ) -> Result<(), RdbError> {
-    const OTHER: RdbError = RdbError::Corrupt("order of parts");
+    const OTHER: RdbError = RdbError::Corrupt("chunk order");
     match kind {
         kind::LIST => {
             let list = entry.collection_mut::<List>().ok_or(OTHER)?;
@@ -235,10 +234,10 @@ pub(crate) fn load_next_part(
     }
 }
 
-/// The bytes in a further part of a string.
+/// Returns the bytes in a later chunk of a string.
 ///
 /// # Errors
-/// That there are none.
+/// Fails if the input is not a valid string chunk.
 pub(crate) fn load_bytes<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, RdbError> {
     input.length()?;
     input.string()

@@ -1,8 +1,8 @@
-//! Writing a big value in pieces.
+//! Encodes a large value incrementally.
 //!
-//! What comes out is what [`save_value`](super::save_value) writes, to the byte, except that a string
-//! in pieces is not compressed; but it can stop after any element and go on later. The value must not change meanwhile: whoever changes it keeps
-//! a copy for the rest, see `keyspace::saving`.
+//! The output is byte-identical to that of [`save_value`](super::save_value), except that large
+//! strings are not compressed. Encoding can pause after any element. The value must not change in
+//! between, so a concurrent write keeps a pre-image; see `keyspace::saving`.
 
 use alloc::vec::Vec;
 
@@ -13,15 +13,15 @@ use crate::keyspace::{Entry, StringRef, ValueRef};
 use crate::types::stream::{Stream, StreamId};
 use crate::types::{Encoding, List};
 
-/// Values of which the parts are fewer are written at once.
+/// Values with at most this many allocations are encoded in one step.
 const PIECES_MAX: usize = 16;
-/// Bytes of a string that are copied at once.
+/// Bytes of a string copied per step.
 const STRING_BYTES: usize = 1 << 18;
-/// Elements that are looked at in one step, and bytes after which it ends early.
+/// A step ends after this many elements or bytes.
 const ELEMENTS: usize = 1000;
 const BYTES: usize = 1 << 16;
 
-/// Whether writing a value takes so long that it should be done in pieces.
+/// Returns whether a value is large enough to need incremental encoding.
 pub(crate) fn is_big(value: ValueRef<'_>) -> bool {
     match value {
         ValueRef::String(StringRef::Integer(_)) => false,
@@ -34,7 +34,7 @@ pub(crate) fn is_big(value: ValueRef<'_>) -> bool {
     }
 }
 
-/// How far a value has been written.
+/// Progress of encoding one value incrementally.
 #[derive(Debug, Default)]
 pub(crate) struct Pieces {
     stage: Stage,
@@ -42,22 +42,21 @@ pub(crate) struct Pieces {
 
 #[derive(Debug, Default)]
 enum Stage {
-    /// Nothing yet.
     #[default]
     Start,
-    /// A string from this byte on.
+    /// Copying a string, from this offset.
     Bytes(usize),
-    /// A list's nodes are being counted.
+    /// Counting a list's nodes.
     Counting(Nodes),
-    /// A list from this element on.
+    /// Writing a list's nodes, from this element.
     Nodes(usize),
-    /// A collection from this element on.
+    /// Writing a collection, from this element.
     Elements(usize),
-    /// A stream from behind the node with this id, or from its beginning.
+    /// Writing a stream, after the node with this ID or from the start.
     Stream(Option<StreamId>),
 }
 
-/// A list is cut into nodes of about the same size; how many there are stands in front of them.
+/// Progress of counting a list's nodes. The count precedes the nodes in the format.
 #[derive(Debug, Default)]
 struct Nodes {
     next: usize,
@@ -65,12 +64,12 @@ struct Nodes {
 }
 
 impl Pieces {
-    /// Appends the next piece of an entry's value. True if it was the last.
+    /// Appends the next part of an entry's value. Returns true when the value is complete.
     pub(crate) fn write(&mut self, entry: &Entry, out: &mut Vec<u8>) -> bool {
         self.write_with(entry, Style::default(), out)
     }
 
-    /// The same in another style.
+    /// Like [`IncrementalWriter::write`], with explicit options.
     pub(crate) fn write_with(
         &mut self,
         entry: &Entry,
@@ -124,7 +123,7 @@ fn write_list(list: &List, stage: Stage, out: &mut Output<'_>) -> Option<Stage> 
     (next < list.len()).then_some(Stage::Nodes(next))
 }
 
-/// Whatever is in a table can be written from any element on; all else is small.
+/// Writes the header of a table-encoded collection. Any other value is small and is written whole.
 fn begin_elements(value: ValueRef<'_>, entry: &Entry, out: &mut Output<'_>) -> Option<Stage> {
     match (value, type_in(out.dialect, entry)) {
         (ValueRef::Set(set), kind::SET) => set::save_len(set, out),
@@ -154,7 +153,7 @@ fn write_elements(value: ValueRef<'_>, from: usize, out: &mut Output<'_>) -> Opt
             }
             ValueRef::Set(set) => (next..end).for_each(|at| out.element(set.member(at))),
             ValueRef::Hash(hash) => hash::save_records(hash, next..end, out),
-            // From the last one on, like in one go.
+            // Descending order, as in `save_value`.
             ValueRef::SortedSet(set) => set.descend(len - end, len - next, |member, score| {
                 out.string(member);
                 out.bytes.extend_from_slice(&score.to_le_bytes());
@@ -209,17 +208,17 @@ mod tests {
     use crate::types::stream::StreamLimits;
     use crate::types::{Element, End};
 
-    /// Writes an entry in pieces and at once.
+    /// Checks that incremental and one-step encoding produce the same bytes.
     fn compare(value: Value) {
         let entry = Entry::new(b"key", Content::Owned(value), None);
-        assert!(is_big(entry.value()), "else nothing is tested");
+        assert!(is_big(entry.value()), "the test value must be large");
         let (mut whole, mut pieces, mut steps) = (Vec::new(), Vec::new(), 1);
         save_value(&entry, &mut whole);
         let mut writing = Pieces::default();
         while !writing.write(&entry, &mut pieces) {
             steps += 1;
         }
-        assert!(steps > 2, "so much takes several steps");
+        assert!(steps > 2, "a large value takes several steps");
         assert!(whole == pieces, "{:?}", entry.value().kind());
     }
 

@@ -1,22 +1,22 @@
-//! The records of a file, one at a time.
+//! Parses the records of an RDB file one at a time.
 //!
 //! ```text
-//! 0xFF                                  the end
-//! 0xFE number                           the entries that follow are in this database
-//! 0xFB keys expiring                    how many there are
-//! 0xFA name value                       an auxiliary field: strings
-//! 0xF7 module 2 when values … 0         what a module keeps beside the keys
-//! 0xF5 source                           a library of functions
-//! 0xF4 slot keys expiring               how many there are in a slot
-//! type key value                        an entry, and before it in any order:
-//!    0xFD u32 │ 0xFC u64                   it expires at this second, or millisecond
-//!    0xF8 seconds │ 0xF9 u8                idle for so long, or used so often
-//!    0xF3 number, for each u32 values … 0  what modules have attached to it (Redis from 8.6 on)
-//!    0xF1                                  it is not to be evicted (Redis from 8.12 on)
+//! 0xFF                                  end of file
+//! 0xFE number                           selects the database
+//! 0xFB keys expiring                    database size hint
+//! 0xFA name value                       auxiliary field: two strings
+//! 0xF7 module 2 when values … 0         module auxiliary data
+//! 0xF5 source                           function library
+//! 0xF4 slot keys expiring               slot size hint
+//! type key value                        an entry, preceded in any order by:
+//!    0xFD u32 │ 0xFC u64                   expiration time in seconds or milliseconds
+//!    0xF8 seconds │ 0xF9 u8                LRU idle time or LFU counter
+//!    0xF3 number, for each u32 values … 0  module key metadata (since Redis 8.6)
+//!    0xF1                                  exempt from eviction (since Redis 8.12)
 //! ```
 //!
-//! Numbers without a width are lengths. All versions of Redis since 2.6 and of Valkey write nothing
-//! else, but for what is refused by its name here.
+//! Numbers without a width are length-encoded. These are all the records that Redis since 2.6 and
+//! Valkey write, apart from those rejected by name below.
 
 use alloc::borrow::Cow;
 
@@ -25,9 +25,9 @@ use super::module::{ModuleName, skip_values};
 use super::{FUNCTION, FUNCTION_BEFORE_RELEASE, Format, RdbError};
 
 pub(crate) const NOT_EVICTED: u8 = 0xf1;
-/// For Redis a template of hashes, for Valkey a command that a replica got while it loaded.
+/// Redis: a hash template. Valkey: a command replicated during the load.
 const TEMPLATE: u8 = 0xf2;
-/// For Redis what modules attached to a key, for Valkey slots that were being imported.
+/// Redis: module key metadata. Valkey: slots that were being imported.
 const ATTACHED: u8 = 0xf3;
 const SLOT_SIZES: u8 = 0xf4;
 const MODULE_DATA: u8 = 0xf7;
@@ -40,49 +40,48 @@ const EXPIRY_SECONDS: u8 = 0xfd;
 pub(crate) const DATABASE: u8 = 0xfe;
 pub(crate) const END: u8 = 0xff;
 
-/// The bit of what a module has attached to a key that allows to leave it out.
+/// Flag of module key metadata that readers may skip.
 const MAY_BE_IGNORED: u32 = 1;
 
-/// A record of a file, with the value of an entry still to be read.
+/// One record of an RDB file. An entry's value is not included.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record<'a> {
-    /// Something about the file or the server that wrote it. Names that mean nothing are passed over.
+    /// Metadata about the file or its writer. Readers ignore unknown names.
     Auxiliary { name: Cow<'a, [u8]>, value: Cow<'a, [u8]> },
-    /// The text of a library of functions.
+    /// The source of a function library.
     Function(Cow<'a, [u8]>),
-    /// What a module keeps beside the keys. It was passed over.
+    /// Module auxiliary data, which was skipped.
     ModuleData(ModuleName),
     /// The entries that follow are in this database.
     Database(u16),
-    /// How many keys the database has, and how many of them expire. Only a hint.
+    /// A hint of the database's key count and of how many keys have a TTL.
     Sizes { keys: u64, expiring: u64 },
-    /// The same of a slot. Only a hint.
+    /// The same hint for one slot.
     SlotSizes { slot: u64, keys: u64, expiring: u64 },
     /// An entry. [`load_value`](super::load_value) reads its value, which is next.
     Entry { head: Head, kind: u8, key: Cow<'a, [u8]> },
-    /// There are no more. A checksum may follow: see [`Format::has_checksum`].
+    /// The end of the file. A checksum may follow: see [`Format::has_checksum`].
     End,
 }
 
-/// What is told of an entry before its key.
+/// The metadata records that precede an entry's key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// Expiration time in milliseconds since the Unix epoch.
     pub expire_at_ms: Option<u64>,
-    /// For how long it had not been used.
     pub idle_seconds: Option<u64>,
-    /// The logarithmic counter of how often it had been used.
+    /// The logarithmic LFU counter.
     pub frequency: Option<u8>,
-    /// Whether it never makes room for others.
+    /// Whether the key is exempt from eviction.
     pub blessed: bool,
 }
 
 impl<'a> Record<'a> {
-    /// Reads a record. If it fails, nothing was read: after [`RdbError::Truncated`] it can be tried
-    /// again with more bytes.
+    /// Reads a record. On failure the input is not advanced, so after [`RdbError::Truncated`] the
+    /// caller can retry with more bytes.
     ///
     /// # Errors
-    /// That there is no record, or one that is not supported.
+    /// Fails if the record is truncated, malformed or unsupported.
     pub(crate) fn read(format: Format, input: &mut Input<'a>) -> Result<Self, RdbError> {
         let mut ahead = input.clone();
         let record = Self::parse(format, &mut ahead)?;
@@ -106,14 +105,14 @@ impl<'a> Record<'a> {
             AUXILIARY => Record::Auxiliary { name: input.string()?, value: input.string()? },
             FUNCTION => Record::Function(input.string()?),
             FUNCTION_BEFORE_RELEASE => {
-                return Err(RdbError::Unsupported("a function of a server before Redis 7.0"));
+                return Err(RdbError::Unsupported("a function in the pre-release format of Redis 7.0"));
             }
             MODULE_DATA => {
                 let module = ModuleName::of(input.length()?);
-                // When it is to be loaded, as a number in a module's way.
+                // The load phase, encoded as a module unsigned integer (opcode 2).
                 let (two, _) = (input.length()?, input.length()?);
                 if two != 2 {
-                    return Err(RdbError::Corrupt("data of a module"));
+                    return Err(RdbError::Corrupt("module data"));
                 }
                 skip_values(input)?;
                 Record::ModuleData(module)
@@ -129,18 +128,18 @@ impl<'a> Record<'a> {
                 Record::SlotSizes { slot, keys, expiring }
             }
             END => Record::End,
-            ATTACHED => return Err(RdbError::Unsupported("slots that were just being imported")),
+            ATTACHED => return Err(RdbError::Unsupported("an unfinished slot import")),
             TEMPLATE if format.is_valkey() => {
-                return Err(RdbError::Unsupported("a command that was replicated meanwhile"));
+                return Err(RdbError::Unsupported("a command replicated during the load"));
             }
-            TEMPLATE => return Err(RdbError::Unsupported("a template of hashes")),
+            TEMPLATE => return Err(RdbError::Unsupported("a hash template")),
             NOT_EVICTED.. => return Err(RdbError::UnknownType(opcode)),
         })
     }
 }
 
 impl Head {
-    /// Reads what an opcode tells of the next entry; false if it tells nothing of entries.
+    /// Reads the operand of a metadata opcode. Returns false for any other opcode.
     fn take(
         &mut self,
         format: Format,
@@ -163,7 +162,7 @@ impl Head {
     }
 }
 
-/// A time at which an entry expires. That before the epoch is long ago, but -1 stands for none.
+/// Converts an expiration time. -1 means none, and other negative times are clamped to 0.
 fn expiry(at_ms: i64) -> Option<u64> {
     (at_ms != -1).then(|| at_ms.max(0) as u64)
 }
@@ -173,7 +172,7 @@ fn skip_attached(input: &mut Input<'_>) -> Result<(), RdbError> {
         let class = u32::from_le_bytes(input.array()?);
         skip_values(input)?;
         if class & MAY_BE_IGNORED == 0 {
-            return Err(RdbError::Unsupported("what a module has attached to a key"));
+            return Err(RdbError::Unsupported("module key metadata"));
         }
     }
     Ok(())
@@ -254,11 +253,11 @@ mod tests {
                 .expect_err("no such record")
         };
         for (version, bytes, what) in [
-            (10, &b"\xf6\x01x"[..], "a function of a server before Redis 7.0"),
-            (15, b"\xf2\x01x", "a template of hashes"),
-            (81, b"\xf2*1\r\n", "a command that was replicated meanwhile"),
-            (80, b"\xf3\x01x", "slots that were just being imported"),
-            (13, b"\xf3\x01\x00\x00\x00\x00\x00\x00\x01k", "what a module has attached to a key"),
+            (10, &b"\xf6\x01x"[..], "a function in the pre-release format of Redis 7.0"),
+            (15, b"\xf2\x01x", "a hash template"),
+            (81, b"\xf2*1\r\n", "a command replicated during the load"),
+            (80, b"\xf3\x01x", "an unfinished slot import"),
+            (13, b"\xf3\x01\x00\x00\x00\x00\x00\x00\x01k", "module key metadata"),
             (14, b"\x1c\x01k", "an array"),
             (81, b"\x17\x01k", "a hash of paths"),
         ] {

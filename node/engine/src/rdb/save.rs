@@ -1,4 +1,4 @@
-//! Writing values.
+//! Encodes RDB values.
 
 use alloc::vec::Vec;
 
@@ -9,7 +9,7 @@ use crate::keyspace::{Entry, StringRef, ValueRef};
 /// Strings beyond this length are `raw` anyway.
 const MARKED_MAX: usize = 44;
 
-/// The type byte of an entry's value for those who speak `dialect`.
+/// Returns the type byte of an entry's value in `dialect`.
 pub(crate) fn type_in(dialect: Dialect, entry: &Entry) -> u8 {
     match entry.value() {
         ValueRef::Set(_) if dialect == Dialect::Redis7 => kind::SET,
@@ -31,12 +31,12 @@ pub(crate) fn type_of(entry: &Entry) -> u8 {
     }
 }
 
-/// Appends the value of an entry, as its type byte announces.
+/// Appends an entry's value in the format of [`type_of`].
 pub(crate) fn save_value(entry: &Entry, out: &mut Vec<u8>) {
     save_as(type_of(entry), entry, &mut Output::new(out, None));
 }
 
-/// The same in another style, as [`type_in`] announces.
+/// Appends an entry's value with `options`, in the format of [`type_in`].
 pub(crate) fn save_value_with(entry: &Entry, style: Style<'_>, out: &mut Vec<u8>) {
     let kind = type_in(style.dialect, entry);
     save_as(kind, entry, &mut Output::styled(out, style));

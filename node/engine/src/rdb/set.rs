@@ -1,4 +1,4 @@
-//! Sets.
+//! RDB encoding of sets.
 
 use super::distinct::Distinct;
 use super::input::{Form, Input};
@@ -8,7 +8,7 @@ use super::{RdbError, kind, listpack};
 use crate::keyspace::Rebuild;
 use crate::types::{Element, Encoding, Set};
 
-/// From so many members on, the 32-bit form of their number says nothing.
+/// Larger counts need the 32-bit form anyway, so it cannot mark the encoding.
 const MARKED_MAX: usize = (1 << 14) - 1;
 
 /// The type byte of a set.
@@ -20,7 +20,7 @@ pub(super) fn type_of(set: &Set) -> u8 {
     if long { kind::SET_LISTPACK } else { kind::SET }
 }
 
-/// Appends a set of a type. The form of its length tells its encoding.
+/// Appends a set with type byte `kind`.
 pub(super) fn save(set: &Set, kind: u8, out: &mut Output<'_>) {
     if kind == kind::SET {
         save_len(set, out);
@@ -33,7 +33,7 @@ pub(super) fn save(set: &Set, kind: u8, out: &mut Output<'_>) {
     });
 }
 
-/// Appends how many members a set has, in the form that tells its encoding.
+/// Appends the member count, in the length form that marks the set's encoding.
 pub(super) fn save_len(set: &Set, out: &mut Output<'_>) {
     match set.encoding() {
         Encoding::Listpack => save_length_wide(set.len() as u32, out.bytes),
@@ -42,10 +42,10 @@ pub(super) fn save_len(set: &Set, out: &mut Output<'_>) {
     }
 }
 
-/// Reads a set of a type.
+/// Reads a set with type byte `kind`.
 ///
 /// # Errors
-/// That the bytes are not such a set.
+/// Fails if the input is truncated or is not a valid, non-empty set.
 pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbError> {
     let set = match kind {
         kind::SET => load_members(input, rebuild)?,
@@ -74,14 +74,14 @@ fn load_members(input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbErro
     Ok(set)
 }
 
-/// How many bytes the next strings take here, which is about what they will take in memory.
+/// Returns the encoded size of the next `count` strings, as an estimate of their size in memory.
 fn size_of(count: usize, input: &Input<'_>) -> Result<usize, RdbError> {
     let mut ahead = input.clone();
     (0..count).try_for_each(|_| ahead.skip_string())?;
     Ok(input.len() - ahead.len())
 }
 
-/// Reads members, and how many they are, and adds them to a big set.
+/// Reads a member count and that many members into a large set.
 pub(super) fn load_plain_members(
     set: &mut Set,
     input: &mut Input<'_>,
@@ -94,7 +94,7 @@ pub(super) fn load_plain_members(
 
 fn load_listpack(input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbError> {
     let text = input.text()?;
-    // So this engine marked sets of integers once.
+    // Earlier Quoris builds marked intsets this way.
     let integers = text.form() == Form::Widest;
     let mut set = rebuild.set(if integers { Encoding::Intset } else { Encoding::Listpack });
     let bytes = text.into_bytes();
@@ -122,7 +122,7 @@ fn add(
     fresh(is_new)
 }
 
-/// Redis's own form of a set of integers: width, count, and the integers in ascending order.
+/// Reads Redis's intset format: width, count, and the integers in ascending order.
 fn load_integers(bytes: &[u8], rebuild: &Rebuild) -> Result<Set, RdbError> {
     const BAD: RdbError = RdbError::Corrupt("set of integers");
     let Some(([a, b, c, d, count @ ..], integers)) = bytes.split_first_chunk::<8>() else {

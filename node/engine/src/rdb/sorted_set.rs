@@ -1,4 +1,4 @@
-//! Sorted sets.
+//! RDB encoding of sorted sets.
 
 use super::distinct::Distinct;
 use super::input::Input;
@@ -10,7 +10,7 @@ use crate::keyspace::Rebuild;
 use crate::types::{Element, SortedSet};
 
 const BAD_SCORE: RdbError = RdbError::Corrupt("score");
-/// Integers below have a double of their own.
+/// 2^53. A double represents every smaller integer exactly.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// The type byte of a sorted set.
@@ -18,7 +18,7 @@ pub(super) fn type_of(set: &SortedSet) -> u8 {
     if set.is_compact() { kind::SORTED_SET_LISTPACK } else { kind::SORTED_SET }
 }
 
-/// Appends a sorted set, as its type byte announces.
+/// Appends a sorted set in the format of its type byte.
 pub(super) fn save(set: &SortedSet, out: &mut Output<'_>) {
     if set.is_compact() {
         return out.written(|bytes| {
@@ -50,10 +50,10 @@ fn push_score(score: f64, listpack: &mut Listpack<'_>) {
     }
 }
 
-/// Reads a sorted set of a type.
+/// Reads a sorted set with type byte `kind`.
 ///
 /// # Errors
-/// That the bytes are not such a sorted set.
+/// Fails if the input is truncated or is not a valid, non-empty sorted set.
 pub(super) fn load(
     kind: u8,
     input: &mut Input<'_>,
@@ -132,7 +132,7 @@ fn load_big(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Sorted
     Ok(set)
 }
 
-/// Reads so many members with their scores, and adds them to a big sorted set.
+/// Reads `count` members and scores into a large sorted set.
 pub(super) fn load_members(
     kind: u8,
     count: usize,
@@ -155,7 +155,7 @@ pub(super) fn load_members(
     Ok(())
 }
 
-/// A score as Redis wrote it before 4.0: the length of its text, or one of three that have none.
+/// Reads a score in the pre-4.0 format: a length byte and text, or a tag for NaN or an infinity.
 fn printed_score(input: &mut Input<'_>) -> Result<f64, RdbError> {
     match input.byte()? {
         253 => Ok(f64::NAN),

@@ -1,4 +1,4 @@
-//! Values there and back, values from a real server, and bytes that are no values.
+//! RDB round trips, payloads from a real server, and malformed input.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -117,7 +117,7 @@ fn collections_come_back_in_their_order_and_form() {
     }
 }
 
-/// A value in words.
+/// Formats a value for comparison.
 fn show(value: &Value) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let mut words = Vec::new();
@@ -154,7 +154,7 @@ fn show(value: &Value) -> String {
     format!("{head} {}", words.join(" "))
 }
 
-/// Payloads that Redis 7.0.15 answered to `DUMP`.
+/// The payloads are `DUMP` replies from Redis 7.0.15.
 #[test]
 fn payloads_of_a_real_server_are_read() {
     let table: &[(&[u8], &str)] = &[
@@ -175,7 +175,7 @@ fn payloads_of_a_real_server_are_read() {
     }
 }
 
-/// Values in the forms that other versions wrote, or that Valkey writes.
+/// Covers the formats of other Redis versions and of Valkey.
 #[test]
 fn every_form_of_a_value_is_read() {
     let table: &[(u8, &[u8], &str)] = &[
@@ -203,7 +203,7 @@ fn every_form_of_a_value_is_read() {
     }
 }
 
-/// What ends anywhere before its end is told from what is damaged: more bytes could follow.
+/// Asserts that every proper prefix is reported as truncated, not as corrupt.
 fn assert_cut_off(kind: u8, bytes: &[u8]) {
     for len in 0..bytes.len() {
         let loaded = load_value(kind, &mut Input::new(&bytes[..len]), &rebuild());
@@ -238,7 +238,6 @@ fn what_is_damaged_is_told_from_what_is_cut_off() {
     }
 }
 
-/// A packed collection with many elements is not searched for each of them.
 #[test]
 fn many_elements_in_a_short_form_take_no_time_squared() {
     const MANY: usize = 50_000;

@@ -1,4 +1,4 @@
-//! Sets of which members expire, as in Redis 8.12.
+//! RDB encoding of sets with member TTLs, as in Redis 8.12.
 
 use core::ops::Range;
 
@@ -10,20 +10,18 @@ use super::{RdbError, kind, listpack};
 use crate::keyspace::Rebuild;
 use crate::types::{Element, Encoding, Set};
 
-/// Appends a set with deadlines.
 pub(super) fn save(set: &Set, out: &mut Output<'_>) {
     save_head(set, out);
     save_members(set, 0..set.len(), out);
 }
 
-/// Appends what stands in front of the members: the earliest deadline, and how many they are.
+/// Appends the earliest expiration time and the member count.
 pub(super) fn save_head(set: &Set, out: &mut Output<'_>) {
     out.bytes.extend_from_slice(&set.earliest_ms().unwrap_or(0).to_le_bytes());
     out.length(set.len() as u64);
 }
 
-/// Appends the members at some places, each behind 0 or 1 more than its deadline is later than the
-/// earliest.
+/// Appends a range of members. Each is preceded by `expiration - earliest + 1`, or 0 for no TTL.
 pub(super) fn save_members(set: &Set, places: Range<usize>, out: &mut Output<'_>) {
     let earliest_ms = set.earliest_ms().unwrap_or(0);
     for at in places {
@@ -33,10 +31,10 @@ pub(super) fn save_members(set: &Set, places: Range<usize>, out: &mut Output<'_>
     }
 }
 
-/// Reads a set with deadlines of either type.
+/// Reads a set with member TTLs in either format.
 ///
 /// # Errors
-/// That the bytes are not such a set.
+/// Fails if the input is truncated or is not a valid, non-empty set.
 pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result<Set, RdbError> {
     let is_packed = kind == kind::SET_LISTPACK_DEADLINES;
     let encoding = if is_packed { Encoding::Listpack } else { Encoding::Hashtable };
@@ -57,7 +55,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>, rebuild: &Rebuild) -> Result
     filled(set, len)
 }
 
-/// Reads the earliest deadline, how many members there are, and the members, and adds them to a set.
+/// Reads the earliest expiration time, the member count and the members into `set`.
 pub(super) fn load_members(
     set: &mut Set,
     input: &mut Input<'_>,

@@ -1,7 +1,7 @@
 //! Ziplists, in which Redis kept short collections before 7.0.
 //!
 //! ```text
-//! total bytes u32 │ where the last element is u32 │ elements u16, 65535 if more │ element │ … │ 0xFF
+//! total bytes u32 │ offset of the last element u32 │ elements u16, 65535 if more │ element │ … │ 0xFF
 //!
 //! element   size of the one before, u8 │ 0xFE u32       0 for the first
 //!    00xxxxxx │ 01xxxxxx xxxxxxxx │ 0x80 u32            so many bytes follow; these lengths are
@@ -25,7 +25,7 @@ const END: u8 = 0xff;
 pub(super) struct Elements<'a> {
     input: Input<'a>,
     total: usize,
-    /// Where the last element is to be.
+    /// Offset of the last element, according to the header.
     tail: usize,
     /// How many elements are still to come, if that is known.
     left: Option<usize>,
@@ -81,7 +81,7 @@ impl<'a> Iterator for Elements<'a> {
     type Item = Result<Element<'a>, RdbError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        // What ends too early here is not to be mended by more bytes.
+        // The enclosing string is complete, so truncation here means corruption.
         self.read().map_err(|_| BAD).transpose()
     }
 }

@@ -4,7 +4,7 @@
 //! fields u8, 254 or more if unknown │ field │ value │ … │ 0xFF
 //!
 //! field   length u8 │ 0xFE u32, bytes
-//! value   the same, with a byte behind the length that says how many unused bytes follow the value
+//! value   the same, with a byte after the length that counts the padding after the value
 //! ```
 //!
 //! Source: <https://github.com/redis/redis/blob/2.6/src/zipmap.c>.
@@ -69,7 +69,7 @@ impl<'a> Iterator for Pairs<'a> {
     type Item = Result<[Element<'a>; 2], RdbError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        // What ends too early here is not to be mended by more bytes.
+        // The enclosing string is complete, so truncation here means corruption.
         self.read().map_err(|_| BAD).transpose()
     }
 }

@@ -1,55 +1,55 @@
-//! What a script has to do with the node that it runs in.
+//! Callbacks from running scripts into the node.
 //!
-//! A script that may write runs on every replica, where nothing may depend on which node that is. So
-//! what only a node knows (`INFO`, `SLOWLOG`, when a key was last used) cannot be answered in an entry.
-//! A script that asks for it there and has changed nothing by then is given up: it can call nothing any
-//! more, on no replica, and [`Applying::asks_node`] says so. The node whose client has called it then
-//! runs it once more, as a read. One that has written is told that it cannot ask.
+//! A script that may write runs on every replica, so it must not observe node-local state such as
+//! `INFO`, `SLOWLOG` or key access times. If it requests such state before it has changed anything,
+//! it is aborted on all replicas: every further call fails, and [`EntryApplier::needs_node_state`]
+//! returns true. The node that received the request then reruns the script as a read. A script that
+//! has already written gets an error instead.
 //!
-//! [`Applying::asks_node`]: crate::Applying::asks_node
+//! [`EntryApplier::needs_node_state`]: crate::EntryApplier::needs_node_state
 
 use quoris_resp::Writer;
 
 use crate::command::Args;
 use crate::error::{CommandError, Result};
 
-/// The node, as far as scripts have to do with it: it counts and shows what they call, and runs its own
-/// commands for those that only read.
+/// Implemented by the node to observe the commands that scripts call, and to execute node commands
+/// for read-only scripts.
 pub trait Attendant {
     /// The [`memory_limit`](super::memory_limit) of scripts that run on this node only, in bytes.
     fn script_memory_limit(&self) -> usize;
 
-    /// Whether anybody wants to know what the script that begins calls.
+    /// Returns whether the calls of the script that is starting should be reported.
     fn is_attentive(&self) -> bool;
 
-    /// A command is about to run.
+    /// Called before a command runs.
     fn begins(&self, args: &Args<'_>, db: u16);
 
-    /// It has run.
+    /// Called after a command has run.
     fn ended(&self, args: &Args<'_>, db: u16, result: &Result);
 
-    /// A call was refused before it ran.
+    /// Called when a command is rejected without running.
     fn refused(&self, args: &Args<'_>, error: &CommandError);
 
-    /// The script answers with an error, or with one among other things. `is_known` if a command gave
-    /// it that, and it has been counted.
+    /// Called for each error in the script's reply. `from_command` means that a command produced
+    /// it, so it has already been counted.
     fn answers(&self, error: &str, is_known: bool);
 
-    /// Runs a command of the node.
+    /// Executes a command that the node implements.
     ///
     /// # Errors
-    /// The command's, and that scripts must not call it.
+    /// Returns the command's error, or an error if scripts may not call it.
     fn run(&self, args: Args<'_>, db: u16, reply: &mut Writer<'_>) -> Result;
 }
 
 /// Why a script that runs as a read cannot write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadsBecause {
-    /// It says that it does not, or was called in that way.
+    /// It declares `no-writes` or was called with a `_RO` command.
     #[default]
     Stated,
-    /// The node does not lead its shard.
+    /// The node is not the leader.
     Follows,
-    /// It asks for what only the node knows.
+    /// It is being rerun because it needs node-local state.
     AsksNode,
 }

@@ -1,22 +1,22 @@
-//! The scripts that `EVALSHA` can name.
+//! The script cache behind `EVALSHA`.
 //!
-//! Scripts that a client loaded stay until `SCRIPT FLUSH`. Those that came with an `EVAL` are many
-//! where a program writes its values into the text, so only the 500 used last are kept, as from
-//! Redis 7.4 on. When a script was used is counted in uses, so that every replica drops the same one.
+//! Scripts added by `SCRIPT LOAD` stay until `SCRIPT FLUSH`. Applications that interpolate values
+//! into the source create many `EVAL` scripts, so only the 500 most recently used are kept, as in
+//! Redis 7.4 and later. Recency is a use counter, not a time, so every replica evicts the same
+//! script.
 
 use alloc::rc::Rc;
 
 use super::{Script, ScriptFlags, Sha};
 use indexmap::IndexMap;
 
-/// How many scripts that came with an `EVAL` are kept.
+/// Maximum number of cached `EVAL` scripts.
 const EVALUATED_MAX: usize = 500;
 
-/// Names are hashes already, and whoever makes two of them alike has to try for long. The order of
-/// the map is that of insertion, whatever the hasher does.
+/// The keys are SHA-1 digests, which need no further hashing and are expensive to make collide. The
+/// map iterates in insertion order regardless of the hasher.
 type Names = core::hash::BuildHasherDefault<AsIs>;
 
-/// Takes a number for its hash.
 #[derive(Default)]
 struct AsIs(u64);
 
@@ -26,7 +26,7 @@ impl core::hash::Hasher for AsIs {
     }
 
     fn write(&mut self, _: &[u8]) {
-        unreachable!("names are written as numbers");
+        unreachable!("Sha hashes itself with write_u64");
     }
 
     fn write_u64(&mut self, number: u64) {
@@ -34,43 +34,41 @@ impl core::hash::Hasher for AsIs {
     }
 }
 
-/// A script and how it is kept.
 #[derive(Clone, Debug)]
 pub(crate) struct Cached {
-    /// The script.
     pub script: Rc<Script>,
-    /// Number of its last use; 0 for one that was loaded and is never dropped.
+    /// Sequence number of the last use, or 0 if added by `SCRIPT LOAD` and never evicted.
     pub used: u64,
 }
 
-/// Scripts by name, in the order in which they came.
+/// Scripts by SHA-1, in insertion order.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     scripts: IndexMap<Sha, Cached, Names>,
     evaluated: usize,
-    /// How many uses of scripts there have been.
+    /// The last sequence number assigned.
     uses: u64,
-    /// Whether there has been one that states that it never writes.
+    /// Whether a `no-writes` script was ever added.
     knows_readers: bool,
 }
 
 impl Cache {
-    /// Whether one of them may state that it never writes.
+    /// Returns whether the cache may contain a `no-writes` script.
     pub(crate) fn knows_readers(&self) -> bool {
         self.knows_readers
     }
 
-    /// The script called `sha`.
+    /// Looks up a script without updating its recency.
     pub(crate) fn get(&self, sha: &Sha) -> Option<Rc<Script>> {
         self.scripts.get(sha).map(|cached| cached.script.clone())
     }
 
-    /// Whether the script called `sha` was loaded, and did not come with an `EVAL`.
+    /// Returns whether the script was added by `SCRIPT LOAD` rather than `EVAL`.
     pub(crate) fn is_loaded(&self, sha: &Sha) -> bool {
         self.scripts.get(sha).is_some_and(|cached| cached.used == 0)
     }
 
-    /// The same, for a use that counts.
+    /// Looks up a script and marks it as recently used.
     pub(crate) fn used(&mut self, sha: &Sha) -> Option<Rc<Script>> {
         let cached = self.scripts.get_mut(sha)?;
         if cached.used > 0 {
@@ -80,7 +78,7 @@ impl Cache {
         Some(cached.script.clone())
     }
 
-    /// Keeps a script for good.
+    /// Adds a script that is never evicted.
     pub(crate) fn load(&mut self, script: Rc<Script>) {
         let sha = script.sha;
         self.knows_readers |= script.flags.has(ScriptFlags::NO_WRITES);
@@ -89,20 +87,19 @@ impl Cache {
         }
     }
 
-    /// Keeps a script that is new here, and drops the one that was not used for longest if there
-    /// are too many.
+    /// Adds a new `EVAL` script, evicting the least recently used one if there are too many.
     pub(crate) fn evaluate(&mut self, script: Rc<Script>) {
         self.uses += 1;
         self.restore(script, self.uses);
         if self.evaluated > EVALUATED_MAX {
             let evaluated = self.scripts.values().enumerate().filter(|(_, cached)| cached.used > 0);
-            let (oldest, _) = evaluated.min_by_key(|(_, cached)| cached.used).expect("500 of them");
+            let (oldest, _) = evaluated.min_by_key(|(_, cached)| cached.used).expect("the cache is over its limit");
             self.scripts.shift_remove_index(oldest);
             self.evaluated -= 1;
         }
     }
 
-    /// Puts a script back that a snapshot holds.
+    /// Adds a script from a snapshot.
     pub(crate) fn restore(&mut self, script: Rc<Script>, used: u64) {
         self.uses = self.uses.max(used);
         self.knows_readers |= script.flags.has(ScriptFlags::NO_WRITES);
@@ -137,12 +134,12 @@ mod tests {
         }
         assert!(cache.used(&script(1).sha).is_some());
         cache.evaluate(script(1000));
-        assert!(cache.get(&script(2).sha).is_none(), "the one used before all others");
+        assert!(cache.get(&script(2).sha).is_none(), "the least recently used script is evicted");
         for kept in [0, 1, 3, 1000] {
             assert!(cache.get(&script(kept).sha).is_some(), "{kept}");
         }
         cache.load(script(3));
         cache.evaluate(script(1001));
-        assert_eq!(cache.iter().len(), EVALUATED_MAX + 2, "one less counts after it was loaded");
+        assert_eq!(cache.iter().len(), EVALUATED_MAX + 2, "a loaded script does not count toward the limit");
     }
 }

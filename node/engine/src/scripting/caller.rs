@@ -1,7 +1,8 @@
-//! Whom a script runs for, if that is somebody who may not do everything.
+//! The ACL user on whose behalf a script runs, if that user is restricted.
 //!
-//! In an entry that has to be the same on every replica, whatever a node knows of users by then. So a
-//! leader puts the rights of the caller into the entry before the script, command by command.
+//! Inside a log entry, permissions must be the same on every replica, whatever its current user
+//! table says. The leader therefore writes the caller's permissions into the entry before the
+//! script, with every command listed by name.
 
 use alloc::format;
 use alloc::rc::Rc;
@@ -11,20 +12,18 @@ use crate::access::{Catalogue, Rights};
 use crate::command::Args;
 use crate::error::{CommandError, Result};
 
-/// How the errors begin that a script gets for what its caller may not do.
+/// Prefix of the error for a command that the script's caller may not run.
 pub const DENIED: &str = "ERR ACL failure in script: ";
 
-/// A user with limited rights.
+/// An ACL user with restricted permissions.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Its name.
     pub name: Vec<u8>,
-    /// What it may do.
     pub rights: Rc<Rights>,
 }
 
 impl Caller {
-    /// Whether it may do what a script asks for; `None` if there is no such command.
+    /// Returns whether the user may run a command, or `None` if the command is unknown.
     pub(super) fn may(&self, catalogue: &Catalogue, args: &Args<'_>) -> Option<bool> {
         let (number, _) = catalogue.find(args)?;
         let command = catalogue.listed()[usize::from(number)].command;
@@ -34,9 +33,9 @@ impl Caller {
     /// Checks a command that a script calls.
     ///
     /// # Errors
-    /// That the caller may not call it, or not on this.
+    /// Fails if the user lacks permission for the command, its keys or its channels.
     pub(super) fn check(&self, catalogue: &Catalogue, args: &Args<'_>) -> Result {
-        // What is not in the catalogue does not exist, and is refused for that.
+        // Unknown commands are rejected elsewhere.
         let Some((number, _)) = catalogue.find(args) else { return Ok(()) };
         let listed = &catalogue.listed()[usize::from(number)];
         let request = (number, listed.command);
@@ -47,27 +46,27 @@ impl Caller {
     }
 }
 
-/// The caller of the scripts that follow in an entry.
+/// Tracks the ACL user for the following scripts of a log entry.
 #[derive(Default)]
 pub(crate) struct Callers {
     now: Option<Rc<Caller>>,
-    /// The last one that there was, and the words that it was made of: most entries have the same.
+    /// The last decoded caller and its encoding. Consecutive entries usually have the same one.
     last: Option<(Vec<Vec<u8>>, Rc<Caller>)>,
 }
 
 impl Callers {
-    /// Whoever calls the next script.
+    /// Returns the caller of the next script, or `None` if it is unrestricted.
     pub(crate) fn now(&self) -> Option<Rc<Caller>> {
         self.now.clone()
     }
 
-    /// From here on scripts run for somebody who may do everything.
+    /// Makes the following scripts unrestricted.
     #[inline]
     pub(crate) fn forget(&mut self) {
         self.now = None;
     }
 
-    /// From here on they run for somebody else: a name, and what [`Rights::spell_out`] has written.
+    /// Sets the caller from a user name followed by the output of [`Permissions::encode`].
     pub(crate) fn set<'a>(
         &mut self,
         words: impl Iterator<Item = &'a [u8]> + Clone,

@@ -1,4 +1,4 @@
-//! What `redis.call` does: finds the command, and runs it where the script runs.
+//! Implements `redis.call`: resolves and checks a command, then runs it in the script's context.
 
 use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
@@ -24,51 +24,50 @@ use crate::version::REDIS_8_8;
 const REPLY_TOO_LARGE: CommandError =
     CommandError::fixed("OOM The command ran, but its reply exceeds the script's memory limit");
 
-/// The calls of a script that runs in `W`.
+/// The [`ScriptContext`] of a script that runs on backend `W`.
 pub(crate) struct Calling<W> {
     world: W,
-    /// What `SELECT` chose for the rest of the script.
+    /// The database, which `SELECT` changes for the rest of the script.
     db: u16,
     seed: u64,
     slots: Slots,
-    /// Whom the script runs for, unless that may do everything.
+    /// The ACL user, or `None` if unrestricted.
     caller: Option<Rc<Caller>>,
-    /// The node, if it wants to know what is called.
+    /// Present if the node observes the calls.
     attendant: Option<Rc<dyn Attendant>>,
 }
 
-/// The calls of a script that runs in an entry.
+/// The context of a script that runs in a log entry.
 pub(crate) type Writing<'c, 'e> = Calling<Entry<'c, 'e>>;
-/// The calls of a script that runs as a read.
+/// The context of a script that runs as a read.
 pub(crate) type Reading<'c, 'e> = Calling<&'c ReadCx<'e>>;
 
-/// Where a script runs.
+/// Where a script runs: in a log entry or as a read.
 pub(crate) trait World {
-    /// Whether that is an entry.
+    /// Whether the script runs in a log entry.
     const IS_ENTRY: bool;
 
-    /// What both kinds have.
+    /// Returns a read-only view of the engine.
     fn place(&self) -> Place<'_>;
 
-    /// Whom the script runs for, unless that may do everything.
+    /// Returns the ACL user, or `None` if unrestricted.
     fn caller(&self) -> Option<Rc<Caller>>;
 
-    /// The next number of the generator.
     fn draw(&mut self) -> u64;
 
-    /// Why nothing may be written, if that is so.
+    /// Returns the error for write commands, if they are not allowed.
     fn refusal(&self) -> Option<CommandError>;
 
-    /// Whether nothing may be written that needs memory.
+    /// Returns whether commands that allocate must be rejected with `OOM`.
     fn is_full(&self) -> bool;
 
-    /// Remembers the keys that a command is about to read, if somebody wants to know.
+    /// Records the keys that a command is about to read, for client-side caching.
     fn note_read(&mut self, command: &'static Command, args: &Args<'_>);
 
-    /// Runs a writing command, which is allowed here.
+    /// Executes a write command that has passed all checks.
     ///
     /// # Errors
-    /// The command's.
+    /// Returns the command's error.
     fn write(
         &mut self,
         db: u16,
@@ -77,20 +76,20 @@ pub(crate) trait World {
         reply: &mut Writer<'_>,
     ) -> Result;
 
-    /// Publishes a message, which is allowed here.
+    /// Publishes a message that has passed all checks.
     fn publish(&mut self, message: Effect);
 
-    /// Has the node answer what only a node knows.
+    /// Executes a command that needs node-local state.
     ///
     /// # Errors
-    /// The command's, and that this is no place to ask.
+    /// Returns the command's error. Always fails in a log entry.
     fn ask(&mut self, db: u16, args: Args<'_>, reply: &mut Writer<'_>) -> Result;
 
-    /// Whether the script has been given up.
+    /// Returns whether the script was aborted so that it can be rerun as a read.
     fn is_given_up(&self) -> bool;
 }
 
-/// What a script can see of an engine.
+/// The engine state that a script can read.
 pub(crate) struct Place<'p> {
     keyspace: &'p Keyspace,
     settings: &'p Settings,
@@ -103,14 +102,13 @@ pub(crate) struct Place<'p> {
     touches: bool,
 }
 
-/// An entry that runs a script.
+/// The backend of a script that runs in a log entry.
 pub(crate) struct Entry<'c, 'e> {
     cx: &'c mut WriteCx<'e>,
-    /// Hits and misses on every replica, which nobody counts.
+    /// Hit and miss counters that are discarded, since the script runs on every replica.
     lookups: Lookups,
-    /// What the script states about itself.
     flags: ScriptFlags,
-    /// What the entry had changed before the script.
+    /// The entry's change count when the script started.
     changes_before: u64,
     has_published: bool,
 }
@@ -134,13 +132,13 @@ impl<'c, 'e> Reading<'c, 'e> {
     }
 }
 
-/// What a call leads to.
+/// How a call is executed.
 enum Called {
     /// A command of the engine.
     Command(&'static Command),
-    /// One that a script has a form of its own of.
+    /// A connection or node command that is emulated for scripts.
     Here(Here),
-    /// One that the node answers.
+    /// A command that the node implements.
     OfNode,
 }
 
@@ -212,7 +210,7 @@ impl<W: World> Calling<W> {
         Ok(Called::Command(command))
     }
 
-    /// Checks what the script calls against the rights of its caller.
+    /// Checks a call against the caller's ACL permissions.
     #[inline]
     fn check_rights(&self, args: &Args<'_>) -> Result {
         match &self.caller {
@@ -275,7 +273,7 @@ impl<W: World> Calling<W> {
             Here::Publish { sharded } => {
                 let (channel, message) = here::published(args);
                 self.world.publish(Effect::Publish { channel, message, sharded });
-                // Who will receive it is not known where the entry is applied.
+                // The number of subscribers is not known while the entry is applied.
                 reply.integer(0);
             }
             Here::Wait => here::wait(args, reply)?,
@@ -376,7 +374,7 @@ impl World for Entry<'_, '_> {
         self.flags.has(ScriptFlags::NO_WRITES).then_some(NO_WRITES)
     }
 
-    /// A script that has written something is not stopped half way.
+    /// A script that has already written is allowed to finish.
     fn is_full(&self) -> bool {
         self.cx.settings.out_of_memory
             && !self.flags.has(ScriptFlags::ALLOW_OOM)
@@ -478,18 +476,18 @@ impl World for &ReadCx<'_> {
     }
 }
 
-/// The keys that a script has read outside an entry, for clients that cache them.
+/// State of a script that runs as a read, including the keys it read for client-side caching.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     is_wanted: Cell<bool>,
     because: Cell<ReadsBecause>,
     caller: RefCell<Option<Rc<Caller>>>,
-    /// Each of them once, since such a script may go on for long.
+    /// A set, because a long-running script may read the same key many times.
     keys: RefCell<BTreeSet<Vec<u8>>>,
 }
 
 impl Reads {
-    /// Begins anew; nothing is noted unless somebody wants it.
+    /// Resets the state for a new script. Keys are recorded only if `is_wanted`.
     pub(crate) fn begin(&self, is_wanted: bool, because: ReadsBecause, caller: Option<Rc<Caller>>) {
         self.is_wanted.set(is_wanted);
         self.because.set(because);
@@ -502,7 +500,7 @@ impl Reads {
         self.because.get()
     }
 
-    /// What has been read since then.
+    /// Resets the state and returns the keys that were read.
     pub(crate) fn end(&self) -> Vec<Vec<u8>> {
         self.is_wanted.set(false);
         self.because.take();

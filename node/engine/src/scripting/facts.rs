@@ -1,26 +1,23 @@
-//! What an operator may know about scripts and functions.
+//! Script and function statistics for `INFO`.
 
 use crate::engine::Engine;
 
-/// Numbers for `INFO`.
+/// Counts and memory usage of scripts and functions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptingFacts {
-    /// Scripts that `EVALSHA` can name on every replica.
+    /// Scripts in the replicated cache.
     pub scripts: usize,
-    /// About how many bytes these occupy.
+    /// Estimated memory used by the cached scripts.
     pub script_bytes: usize,
-    /// Libraries of functions.
     pub libraries: usize,
-    /// Functions in them.
     pub functions: usize,
-    /// About how many bytes these occupy.
+    /// Estimated memory used by the libraries.
     pub function_bytes: usize,
-    /// What the interpreter of all of them holds, compiled programs included.
+    /// Memory used by the interpreter, including compiled code.
     pub interpreter_bytes: usize,
 }
 
 impl Engine {
-    /// The numbers as of now.
     pub fn scripting_facts(&self) -> ScriptingFacts {
         let scripting = &self.scripting;
         let script_bytes = |cached: &super::cache::Cached| {

@@ -1,4 +1,4 @@
-//! Commands that belong to a connection or a node, as far as a script can have them.
+//! Deterministic versions of the connection and node commands that scripts may call.
 
 use alloc::vec::Vec;
 
@@ -13,10 +13,10 @@ use crate::error::{
 use crate::keyspace::Entry;
 use crate::rdb::save_value;
 
-/// About what an entry takes beside its key and its value.
+/// Approximate overhead of an entry in addition to its key and value.
 const ENTRY_BYTES: usize = 24;
 
-/// One of them.
+/// A command that is emulated for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Here {
     Echo,
@@ -26,18 +26,17 @@ pub(super) enum Here {
     },
     Select,
     Time,
-    /// `WAIT`
     Wait,
-    /// `WAITAOF`
     WaitForLog,
-    /// `MEMORY USAGE`, where replicas must not differ.
+    /// `MEMORY USAGE` in a log entry, where all replicas must return the same value.
     Usage,
-    /// `READONLY` and its kin: a script's commands are not redirected.
+    /// `READONLY`, `READWRITE` and `ASKING`. They do nothing, because a script's commands are not
+    /// redirected.
     Route,
 }
 
 impl Here {
-    /// The one that `args` name, if they have enough words.
+    /// Identifies an emulated command and checks its arity.
     pub(super) fn find(args: &Args<'_>) -> Result<Option<Here>> {
         const ALL: [(&str, Here, core::ops::RangeInclusive<usize>); 11] = [
             ("echo", Here::Echo, 2..=2),
@@ -59,7 +58,7 @@ impl Here {
     }
 }
 
-/// What `PING` and `ECHO` answer.
+/// Writes the reply to `PING` or `ECHO`.
 pub(super) fn echo(args: &Args<'_>, reply: &mut Writer<'_>) {
     match args.try_get(1) {
         Some(word) => reply.bulk(word),
@@ -67,7 +66,7 @@ pub(super) fn echo(args: &Args<'_>, reply: &mut Writer<'_>) {
     }
 }
 
-/// What `TIME` answers; an entry's clock counts milliseconds.
+/// Writes the reply to `TIME`, with millisecond resolution.
 pub(super) fn time(now_ms: u64, reply: &mut Writer<'_>) {
     reply.array(2);
     reply.bulk_integer((now_ms / 1000) as i64);
@@ -93,7 +92,8 @@ pub(super) fn asks_for_usage(args: &Args<'_>) -> bool {
     is(0, b"memory") && is(1, b"usage") && args.len() > 2
 }
 
-/// What `MEMORY USAGE` answers: as long as the value is in a snapshot, which is the same everywhere.
+/// Writes the reply to `MEMORY USAGE`, based on the serialized size, which is equal on all
+/// replicas.
 pub(super) fn usage(entry: Option<&Entry>, reply: &mut Writer<'_>) {
     let Some(entry) = entry else { return reply.null() };
     let mut bytes = Vec::new();
@@ -101,7 +101,7 @@ pub(super) fn usage(entry: Option<&Entry>, reply: &mut Writer<'_>) {
     reply.count(ENTRY_BYTES + entry.key().len() + bytes.len());
 }
 
-/// What `WAIT` answers: nothing waits in a script, and by then nobody else has what it writes.
+/// Writes the reply to `WAIT`. A script cannot block, so it is always 0.
 pub(super) fn wait(args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
     quoris_resp::parse_i64(&args[1]).ok_or(NOT_INTEGER)?;
     check_timeout(&args[2])?;
@@ -109,7 +109,7 @@ pub(super) fn wait(args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// What `WAITAOF` answers: the same of disks.
+/// Writes the reply to `WAITAOF`. A script cannot block, so both counts are 0.
 pub(super) fn wait_for_log(args: &Args<'_>, reply: &mut Writer<'_>) -> Result {
     let number = |word: &[u8]| quoris_resp::parse_i64(word);
     number(&args[1]).filter(|count| (0..=1).contains(count)).ok_or(OUT_OF_RANGE)?;

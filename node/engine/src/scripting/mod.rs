@@ -1,17 +1,17 @@
-//! Scripts: what the engine keeps of them, and what it asks of the host that runs them.
+//! The script cache, and the interface between the engine and the script runtime.
 //!
-//! The engine knows no Lua. It keeps the *cache* of scripts, which is replicated state like any key:
-//! `EVAL` and `SCRIPT LOAD` put a script into it when their entry is applied, so `EVALSHA` finds it
-//! on every replica, after a failover and after a snapshot. To run a script it calls a
-//! [`ScriptHost`] and hands it [`Calls`], through which the script reaches the commands.
+//! The engine has no Lua interpreter. It holds the script cache, which is replicated state: `EVAL`
+//! and `SCRIPT LOAD` add to it when their log entry is applied, so `EVALSHA` works on every
+//! replica, after a failover and after a restore from a snapshot. To run a script, the engine calls
+//! a [`ScriptHost`] and passes it a [`ScriptContext`], through which the script executes commands.
 //!
-//! A script that may write runs in an entry, on every replica, so its host has to be a function of
-//! what it is given: source, keys, arguments, replies, and [`Calls::now_ms`]. What it compiles it
-//! may keep, as that can be derived again.
+//! A script that may write runs in a log entry on every replica. The host must therefore be a
+//! deterministic function of its inputs: source, keys, arguments, command replies and
+//! [`ScriptContext::now_ms`]. It may cache compiled code, which can be derived again.
 //!
 //! ```text
-//! EVAL          an entry ──► WriteCx ──► ScriptHost::run ──► Calls::call ──► handlers
-//! EVAL_RO       a read   ──► ReadCx  ──► ScriptHost::run ──► Calls::call ──► reading handlers
+//! EVAL     log entry ──► WriteCx ──► ScriptHost::run ──► ScriptContext::call ──► handlers
+//! EVAL_RO  read      ──► ReadCx  ──► ScriptHost::run ──► ScriptContext::call ──► read handlers
 //! ```
 
 mod attendant;
@@ -50,44 +50,42 @@ use crate::commands::FAMILIES;
 use crate::error::{CommandError, Result};
 use crate::functions::Functions;
 
-/// A script that can be run, or a function of a library.
+/// A script, a function library, or one function of a library.
 #[derive(Debug)]
 pub struct Script {
-    /// The name by which `EVALSHA` knows it; of a function, that of its library's text.
+    /// SHA-1 of `source`, by which `EVALSHA` identifies a script.
     pub sha: Sha,
-    /// Its text, as the client sent it; of a function, that of its library.
+    /// The source as the client sent it. For a function, the source of its library.
     pub source: Rc<[u8]>,
-    /// Where in the text the program begins, behind a `#!lua` line but with its line break, so that
-    /// lines keep their numbers.
+    /// Offset of the code after the `#!lua` line. The line break is kept to preserve line numbers.
     pub begin: usize,
-    /// What that line says; without one a script may do what scripts could before there were flags.
+    /// The declared flags. A script without a shebang keeps the behavior from before flags existed.
     pub flags: ScriptFlags,
-    /// What of the text is to run.
     pub part: Part,
 }
 
-/// What of a text is to run.
+/// What running a [`Script`] means.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Part {
-    /// All of it: it is a script.
+    /// Runs the whole source as an `EVAL` script.
     Whole,
-    /// The registration of functions: it is a library.
+    /// Runs a library so that it registers its functions.
     Library,
-    /// The function of this name, which the library registers.
+    /// Calls the library's function with this name.
     Function(Box<str>),
 }
 
 impl Script {
-    /// The script with this text.
+    /// Parses the shebang of an `EVAL` script and computes its SHA-1.
     ///
     /// # Errors
-    /// That its first line promises something that is not there.
+    /// Returns Redis's error for an invalid shebang line.
     pub fn new(source: &[u8]) -> Result<Script> {
         let (flags, begin) = shebang::parse(source)?;
         Ok(Script { sha: Sha::of(source), source: source.into(), begin, flags, part: Part::Whole })
     }
 
-    /// What errors call it: its hash, or the name of the function.
+    /// Returns the name used in error messages: the function name or the SHA-1.
     pub fn title(&self) -> String {
         match &self.part {
             Part::Function(name) => name.to_string(),
@@ -95,13 +93,13 @@ impl Script {
         }
     }
 
-    /// The program, without the line that states flags.
+    /// Returns the source without its shebang line.
     pub fn program(&self) -> &[u8] {
         &self.source[self.begin..]
     }
 }
 
-/// What a script is called with.
+/// The `KEYS` and `ARGV` of a script invocation.
 #[derive(Clone, Copy)]
 pub struct Parameters<'a> {
     args: Args<'a>,
@@ -110,28 +108,27 @@ pub struct Parameters<'a> {
 }
 
 impl<'a> Parameters<'a> {
-    /// The keys.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         self.args.from(self.first).take(self.keys)
     }
 
-    /// The arguments behind the keys.
+    /// Returns the arguments after the keys (`ARGV`).
     pub fn values(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         self.args.from(self.first + self.keys)
     }
 
-    /// Reads the count in word 2 and what it counts.
+    /// Parses `numkeys` at argument 2, followed by the keys and arguments.
     ///
     /// # Errors
-    /// Redis's texts for a count that is none, or too large, or negative.
+    /// Returns Redis's error if `numkeys` is not an integer, is negative or is too large.
     pub(crate) fn of(args: Args<'a>) -> Result<Self> {
         Self::counted(args, crate::error::NOT_INTEGER)
     }
 
-    /// The same where a count that is no number is reported as `not_a_count`.
+    /// Like [`Parameters::of`], but reports a non-integer `numkeys` as `invalid_count`.
     ///
     /// # Errors
-    /// As above.
+    /// See [`Parameters::of`].
     pub(crate) fn counted(args: Args<'a>, not_a_count: CommandError) -> Result<Self> {
         let count = quoris_resp::parse_i64(&args[2]).ok_or(not_a_count)?;
         if count > args.len() as i64 - 3 {
@@ -145,9 +142,9 @@ impl<'a> Parameters<'a> {
 const TOO_MANY_KEYS: CommandError =
     CommandError::fixed("ERR Number of keys can't be greater than number of args");
 const NEGATIVE_KEYS: CommandError = CommandError::fixed("ERR Number of keys can't be negative");
-/// No host was given to this engine.
+/// [`Engine::set_script_host`](crate::Engine::set_script_host) was not called.
 pub(crate) const NO_HOST: CommandError =
-    CommandError::fixed("ERR this engine was started without a host for scripts");
+    CommandError::fixed("ERR this engine has no script runtime");
 
 /// The memory limit of a script on a node with ample memory, in bytes.
 pub const MEMORY_LIMIT_MAX: usize = 256 << 20;
@@ -166,23 +163,24 @@ pub trait ScriptHost {
     /// the same on every replica.
     fn set_memory_limit(&mut self, bytes: usize);
 
-    /// Whether a script can be compiled.
+    /// Compiles a script without running it.
     ///
     /// # Errors
-    /// The compiler's complaint, beginning with the place (`user_script:1: …`).
+    /// Returns the compiler's message, starting with the location (`user_script:1: …`).
     fn compile(&mut self, script: &Rc<Script>) -> Result<(), String>;
 
-    /// Lets a library, which compiles, register its functions. What comes of that is a function of
-    /// its text.
+    /// Runs a compiled library and returns the functions it registers. The result must depend only
+    /// on the source.
     ///
     /// # Errors
-    /// What the library did wrong.
+    /// Returns the error that the library raised.
     fn load(&mut self, library: &Rc<Script>) -> Result<Vec<Registered>, String>;
 
     /// Runs a script or a function and writes what it returns.
     ///
     /// # Errors
-    /// The script's failure, as the client is to see it. What it has written until then stays.
+    /// Returns the error reply for the client. Writes that the script already made are not rolled
+    /// back.
     fn run(
         &mut self,
         script: &Rc<Script>,
@@ -191,25 +189,23 @@ pub trait ScriptHost {
         reply: &mut Writer<'_>,
     ) -> Result;
 
-    /// How many bytes the interpreter holds.
+    /// Returns the memory used by the interpreter.
     fn memory_bytes(&self) -> usize;
 
-    /// Forgets everything that was compiled.
+    /// Discards all compiled code.
     fn forget(&mut self);
 }
 
 /// A function that a library has registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registered {
-    /// Its name: letters, digits and underscores.
+    /// Letters, digits and underscores.
     pub name: String,
-    /// What the library says about it.
     pub description: Option<Vec<u8>>,
-    /// What it states about itself.
     pub flags: ScriptFlags,
 }
 
-/// What a running script can reach.
+/// The engine services available to a running script.
 pub trait Calls {
     /// Runs a command and appends its reply, an error among others, in the given protocol. A reply of
     /// more than `limit` bytes is replaced by an error.
@@ -218,49 +214,51 @@ pub trait Calls {
     /// Whether the script may write, and so runs on every replica.
     fn writes(&self) -> bool;
 
-    /// Whether the script may call this, for `acl_check_cmd`; `None` if there is no such command.
+    /// Returns whether the caller's ACL allows a command, for `redis.acl_check_cmd`. `None` if the
+    /// command is unknown.
     fn permits(&self, args: &Args<'_>) -> Option<bool>;
 
-    /// A number drawn for this script: the same on every replica if it writes.
+    /// Returns the script's random seed. It is the same on every replica if the script writes.
     fn seed(&self) -> u64;
 
-    /// The time that counts for the script, in milliseconds since the Unix epoch.
+    /// Returns the script's fixed time, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
 
-    /// Whether commands get numbers with all of their 17 digits, as older replicas hand them on, and not
-    /// with as few as tell them apart.
+    /// Returns whether Lua numbers are passed to commands with 17 significant digits, as in older
+    /// engine versions, instead of the shortest round-trip form.
     fn has_exact_numbers(&self) -> bool;
 
-    /// How many steps it may take, if it cannot be killed.
+    /// Returns the step limit for a script that cannot be killed.
     fn steps_max(&self) -> u64;
 
-    /// The script answers with an error, or with one among other things. `is_known` if a command gave
-    /// it that.
+    /// Reports an error in the script's reply, for statistics. `from_command` means that a command
+    /// produced it.
     fn answers(&self, error: &str, is_known: bool);
 }
 
-/// Everything about scripts that an engine has.
+/// The engine's scripting state.
 #[derive(Default)]
 pub(crate) struct Scripting {
     /// Replicated.
     pub cache: Cache,
-    /// Scripts that only reads brought to this node; nothing that an entry does depends on it.
+    /// Scripts that reached this node only through reads. Not replicated, so log entries must not
+    /// depend on it.
     pub seen_by_reads: RefCell<Cache>,
     /// Replicated.
     pub functions: Functions,
-    /// What the read that runs a script has read.
+    /// State of the script that is running as a read.
     pub reads: Reads,
-    /// Whom the scripts of the present entry run for.
+    /// The ACL user of the scripts in the current log entry.
     pub callers: Callers,
-    /// All commands that there are, those of the node among them.
+    /// All commands, including those outside the engine.
     catalogue: OnceCell<Rc<Catalogue>>,
-    /// The node that the engine is in.
+    /// Callbacks into the node.
     pub attendant: Option<Rc<dyn Attendant>>,
     host: RefCell<Option<Box<dyn ScriptHost>>>,
 }
 
 impl Scripting {
-    /// Gives the engine a host, or another one.
+    /// Installs or replaces the host, and loads pending libraries into it.
     pub(crate) fn set_host(&mut self, mut host: Box<dyn ScriptHost>) {
         host.forget();
         // These libraries are committed, so they must load whatever memory is left.
@@ -269,23 +267,23 @@ impl Scripting {
         self.host = RefCell::new(Some(host));
     }
 
-    /// Tells of all commands that there are.
     pub(crate) fn set_catalogue(&mut self, catalogue: Rc<Catalogue>) {
         self.catalogue = catalogue.into();
     }
 
-    /// All commands that there are, or the engine's if nobody has told of others.
+    /// Returns the command catalog, which defaults to the engine's own commands.
     pub(crate) fn catalogue(&self) -> Rc<Catalogue> {
         let own = || Catalogue::new(FAMILIES.iter().copied().flatten().map(|it| (it, false)));
         self.catalogue.get_or_init(|| Rc::new(own())).clone()
     }
 
-    /// Takes the host away, to be given to another engine.
+    /// Removes the host so that another engine can use it.
     pub(crate) fn take_host(&mut self) -> Option<Box<dyn ScriptHost>> {
         self.host.get_mut().take()
     }
 
-    /// Lends the host for one call. Nobody else can use it meanwhile: scripts do not call scripts.
+    /// Borrows the host until the guard is dropped. Scripts cannot call scripts, so borrows never
+    /// nest.
     pub(crate) fn borrow_host(&self) -> Result<Lent<'_>> {
         let mut host = self.host.borrow_mut().take().ok_or(NO_HOST)?;
         let node = self.attendant.as_ref();
@@ -293,23 +291,22 @@ impl Scripting {
         Ok(Lent { place: &self.host, host: Some(host) })
     }
 
-    /// The same for a writing context, whose commands need all of the rest: to be given back.
+    /// Takes the host for a write, which needs mutable access to the rest of the state. The caller
+    /// must call [`Scripting::return_host`].
     pub(crate) fn lend_host(&mut self) -> Result<Box<dyn ScriptHost>> {
         self.host.get_mut().take().ok_or(NO_HOST)
     }
 
-    /// Ends what [`Scripting::lend_host`] began.
     pub(crate) fn return_host(&mut self, host: Box<dyn ScriptHost>) {
         *self.host.get_mut() = Some(host);
     }
 
-    /// A script that a read may run: one of the cache, or one that another read brought to this
-    /// node.
+    /// Looks up a script for a read, in the replicated cache and then the local one.
     pub(crate) fn seen(&self, sha: &Sha) -> Option<Rc<Script>> {
         self.cache.get(sha).or_else(|| self.seen_by_reads.borrow().get(sha))
     }
 
-    /// Whether what a command of this name is to run states that it never writes.
+    /// Returns whether `target`, the script or function that `command` runs, declares `no-writes`.
     pub(crate) fn states_no_writes(&self, command: &str, what: &[u8]) -> bool {
         let flags = match command {
             "eval" => shebang::parse(what).ok().map(|(flags, _)| flags),
@@ -336,7 +333,7 @@ impl Scripting {
     }
 }
 
-/// A host that goes back to its place.
+/// A borrowed script host, which is put back on drop.
 pub(crate) struct Lent<'s> {
     place: &'s RefCell<Option<Box<dyn ScriptHost>>>,
     host: Option<Box<dyn ScriptHost>>,
@@ -344,7 +341,7 @@ pub(crate) struct Lent<'s> {
 
 impl Lent<'_> {
     pub(crate) fn get(&mut self) -> &mut dyn ScriptHost {
-        self.host.as_deref_mut().expect("it is there until it is dropped")
+        self.host.as_deref_mut().expect("the guard holds the host until it is dropped")
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a snapshot says about scripts: an auxiliary field for each, in the order of the cache.
+//! Snapshot format of the script cache: one auxiliary field per script, in cache order.
 //!
 //! ```text
 //! quoris-script-loaded      source
@@ -16,7 +16,7 @@ const LOADED: &str = "quoris-script-loaded";
 const EVALUATED: &str = "quoris-script-evaluated";
 
 impl Scripting {
-    /// Hands over all fields.
+    /// Emits the auxiliary fields for scripts and functions.
     pub(crate) fn save(&self, field: &mut dyn FnMut(&str, &[u8])) {
         for cached in self.cache.iter() {
             let source = &cached.script.source;
@@ -28,10 +28,10 @@ impl Scripting {
         self.functions.save_fields(field);
     }
 
-    /// Takes a field back; false if it is about something else.
+    /// Loads an auxiliary field. Returns false if it is not about scripts or functions.
     ///
     /// # Errors
-    /// That it is not what [`Scripting::save`] writes.
+    /// Fails if the value is not in the format that [`Scripting::save`] writes.
     pub(crate) fn load(&mut self, name: &str, value: &[u8]) -> Result<bool, RdbError> {
         const BAD: RdbError = RdbError::Corrupt("script");
         let (used, source) = match name {

@@ -10,17 +10,14 @@ use crate::spec::Flags;
 
 use self::refusals::{ARITY, NOT_ALLOWED, UNKNOWN};
 
-/// Why a script may not call something, in Redis's words.
+/// Redis's errors for commands that a script cannot call.
 pub mod refusals {
     use crate::error::CommandError;
 
-    /// There is no such command.
     pub const UNKNOWN: CommandError =
         CommandError::fixed("ERR Unknown Redis command called from script");
-    /// It wants more words, or fewer.
     pub const ARITY: CommandError =
         CommandError::fixed("ERR Wrong number of args calling Redis command from script");
-    /// It is not for scripts.
     pub const NOT_ALLOWED: CommandError =
         CommandError::fixed("ERR This Redis command is not allowed from script");
 }
@@ -31,19 +28,20 @@ const OTHER_SLOT: CommandError =
     CommandError::fixed("ERR Script attempted to access keys that do not hash to the same slot");
 const NOT_LOCAL: CommandError =
     CommandError::fixed("ERR Script attempted to access a non local key in a cluster node");
-/// What depends on the node that answers, where replicas must not differ.
+/// A script in a log entry called a command whose reply depends on the node.
 pub(super) const ASKS_NODE: CommandError = CommandError::fixed(
-    "ERR nodes differ in what this command answers: a script that writes cannot call it",
+    "ERR the reply of this command depends on the node, so a script that writes cannot call \
+     it",
 );
-/// A write on a node that does not lead its shard.
+/// A script tried to write on a node that is not the leader.
 pub(crate) const FOLLOWER: CommandError =
     CommandError::fixed("READONLY You can't write against a read only replica.");
 
-/// Commands of the node that scripts may call.
+/// Node commands that scripts may call.
 const ANSWERED_BY_NODE: &[&str] =
     &["cluster", "command", "info", "lastsave", "lolwut", "memory", "pubsub", "slowlog"];
 
-/// Commands of the node that they may not, but for the help that some have.
+/// Node commands that scripts may not call, except for their `HELP` subcommands.
 const OF_THE_NODE: &[&str] = &[
     "acl",
     "auth",
@@ -81,10 +79,10 @@ const OF_THE_NODE: &[&str] = &[
     "watch",
 ];
 
-/// The command that a script names; none if the node answers it.
+/// Resolves a script's call to an engine command, or to `None` if the node must execute it.
 ///
 /// # Errors
-/// Redis's texts for what there is not, and for what scripts must not call.
+/// Returns Redis's error for an unknown or denied command, or a wrong number of arguments.
 pub(super) fn find(
     table: &CommandTable,
     settings: &Settings,
@@ -128,31 +126,31 @@ fn find_of_node(settings: &Settings, args: &Args<'_>) -> Result<Option<&'static 
     }
 }
 
-/// Whether a command was refused for want of memory before [`REDIS_8_8`](crate::version::REDIS_8_8),
-/// though it needs none.
+/// Returns whether a command that does not allocate was nevertheless rejected with `OOM` before
+/// [`REDIS_8_8`](crate::version::REDIS_8_8).
 pub(super) fn needed_room(command: &'static Command) -> bool {
     matches!(command.spec.name, "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat")
 }
 
-/// Where the keys of a request stand.
+/// Returns the argument indexes of a request's keys.
 pub(super) fn key_words(command: &'static Command, args: &Args<'_>) -> Vec<usize> {
     let mut words = Vec::new();
     for spec in command.spec.key_specs.iter().flatten() {
-        // A request that does not fit fails in the handler, with the handler's words.
+        // Malformed arguments are left for the handler to reject with its own error.
         let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
     }
     words
 }
 
-/// Keeps a script to the slot of the keys that it declared.
+/// Restricts a script to the slot of its declared keys.
 ///
-/// With a single shard there is nowhere else where a key could be, so anything goes. With several,
-/// which slots are here is nothing that the log of a shard tells yet; but the slot of the declared
-/// keys was routed here, so it is the one that a script may touch. Whether there are several is a
-/// replicated setting, because an entry must end in the same way on every replica.
+/// With a single shard, every key is local and there is no restriction. With several, the shard's
+/// log does not record which slots it owns. The request was routed here by the slot of its declared
+/// keys, so that is the only slot the script may access. Whether there are several shards is a
+/// replicated setting, because an entry must have the same result on every replica.
 #[derive(Clone, Copy)]
 pub(super) struct Slots {
-    /// That of the declared keys, where it matters.
+    /// The slot of the declared keys, if there are several shards.
     declared: Option<Slot>,
 }
 
@@ -163,7 +161,7 @@ impl Slots {
     }
 
     /// # Errors
-    /// Redis's texts for keys of other slots.
+    /// Returns Redis's error if a key is outside the declared slot.
     pub(super) fn check(
         self,
         settings: &Settings,

@@ -1,16 +1,15 @@
-//! The names of scripts: SHA-1 of their text.
+//! Script identifiers: the SHA-1 of the source.
 
 use core::fmt;
 use core::hash::{Hash, Hasher};
 
 use sha1::{Digest as _, Sha1};
 
-/// A script's name.
+/// The SHA-1 digest that identifies a script.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sha([u8; 20]);
 
 impl Sha {
-    /// That of a text.
     pub fn of(source: &[u8]) -> Sha {
         Sha(Sha1::digest(source).into())
     }
@@ -21,7 +20,7 @@ impl Sha {
         if pairs.len() != 20 || !rest.is_empty() {
             return None;
         }
-        // Wrong digits are looked for once, at the end: EVALSHA reads a name with every call.
+        // Check for invalid digits once at the end, because EVALSHA parses a digest on every call.
         let (mut bytes, mut wrong) = ([0; 20], 0);
         for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
             let (high, low) = (DIGITS[*high as usize], DIGITS[*low as usize]);
@@ -43,7 +42,7 @@ impl Sha {
 
 const NO_DIGIT: u8 = 0x80;
 
-/// What each byte is as a hexadecimal digit.
+/// The value of each byte as a hexadecimal digit, or `NO_DIGIT`.
 const DIGITS: [u8; 256] = {
     let mut digits = [NO_DIGIT; 256];
     let mut digit = 0;
@@ -56,10 +55,10 @@ const DIGITS: [u8; 256] = {
     digits
 };
 
-/// It is a hash already, so a part of it will do.
+/// Uses the first eight bytes, since the value is already a hash.
 impl Hash for Sha {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let (first, _) = self.0.split_first_chunk().expect("there are twenty bytes");
+        let (first, _) = self.0.split_first_chunk().expect("a SHA-1 has 20 bytes");
         state.write_u64(u64::from_le_bytes(*first));
     }
 }

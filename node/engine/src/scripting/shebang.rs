@@ -1,4 +1,4 @@
-//! The first line of a script that states what it needs: `#!lua flags=no-writes,allow-stale`.
+//! The shebang line that declares a script's flags: `#!lua flags=no-writes,allow-stale`.
 //!
 //! Source: <https://redis.io/docs/latest/develop/programmability/lua-api/#script_flags>.
 
@@ -7,24 +7,23 @@ use alloc::string::String;
 
 use crate::error::{CommandError, Result};
 
-/// What a script states about itself.
+/// The flags that a script or function declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptFlags(u8);
 
 impl ScriptFlags {
-    /// Nothing stated.
     pub const NONE: ScriptFlags = ScriptFlags(0);
-    /// It never writes.
+    /// The script never writes.
     pub const NO_WRITES: ScriptFlags = ScriptFlags(1);
-    /// It may run when memory is full.
+    /// The script may run when `maxmemory` is reached.
     pub const ALLOW_OOM: ScriptFlags = ScriptFlags(2);
-    /// It may run on a replica that has lost its leader.
+    /// The script may run on a replica that has lost its leader.
     pub const ALLOW_STALE: ScriptFlags = ScriptFlags(4);
-    /// It must not run on a cluster of several shards.
+    /// The script must not run in a cluster with several shards.
     pub const NO_CLUSTER: ScriptFlags = ScriptFlags(8);
-    /// It may touch keys of several slots.
+    /// The script may access keys in several slots.
     pub const ALLOW_CROSS_SLOT_KEYS: ScriptFlags = ScriptFlags(16);
-    /// It has no first line that states flags.
+    /// The script has no shebang line.
     pub const UNSTATED: ScriptFlags = ScriptFlags(32);
 
     const NAMES: [(&'static str, ScriptFlags); 5] = [
@@ -35,33 +34,31 @@ impl ScriptFlags {
         ("allow-cross-slot-keys", Self::ALLOW_CROSS_SLOT_KEYS),
     ];
 
-    /// Whether all of `other` is stated.
+    /// Returns whether all flags in `other` are set.
     pub const fn has(self, other: ScriptFlags) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Both together.
     #[must_use]
     pub const fn or(self, other: ScriptFlags) -> ScriptFlags {
         ScriptFlags(self.0 | other.0)
     }
 
-    /// The flag with this name.
     pub fn by_name(name: &[u8]) -> Option<ScriptFlags> {
         let found = Self::NAMES.iter().find(|(known, _)| known.as_bytes() == name);
         found.map(|(_, flag)| *flag)
     }
 
-    /// The names of what is stated.
+    /// Iterates over the names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
         Self::NAMES.iter().filter(move |(_, flag)| self.has(*flag)).map(|(name, _)| *name)
     }
 }
 
-/// The flags of a text, and where its program begins.
+/// Returns the flags of a script and the offset of the code after its shebang line.
 ///
 /// # Errors
-/// Redis's texts for a line that is not understood.
+/// Returns Redis's error for an invalid shebang line.
 pub(super) fn parse(source: &[u8]) -> Result<(ScriptFlags, usize)> {
     if !source.starts_with(b"#!") {
         return Ok((ScriptFlags::UNSTATED, 0));

@@ -1,13 +1,13 @@
-//! Sending what slots hold, while they are being served.
+//! Exports the keys of migrating slots while the slots are still being served.
 //!
-//! A walk goes through the slots, database by database. From the moment at which it comes to a slot,
-//! the keyspace notes whatever is handed out there for writing ([`crate::keyspace`]'s `leaving`), and
-//! those keys are sent again. So whoever applies all parcels in their order has, once nothing is left,
-//! what is here. None of this is replicated: a new leader begins anew.
+//! An initial pass visits the slots, database by database. Once it reaches a slot, the keyspace
+//! records every key modified there (`keyspace::dirty_keys`), and those keys are sent again. When
+//! nothing remains, a target that applied all chunks in order has the same data. Export state is
+//! not replicated, so a new leader starts over.
 //!
-//! A big value leaves in parts. If it changes meanwhile, it begins anew; after some attempts it is *held
-//! back* until its slot is sealed, for then nothing changes any more. A value that is written all the
-//! time can only be sent while nobody writes it.
+//! A large value is sent in parts, and restarts if it is modified meanwhile. After a few restarts
+//! it is *held back* until its slot is sealed, because a value that is written continuously can
+//! only be sent once writes have stopped.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,82 +22,81 @@ use crate::keyspace::{Entry, Key, Keyspace, StringRef, ValueRef};
 use crate::rdb::{Parts, has_parts};
 use crate::work::Work;
 
-/// How often a big value is begun while it can change.
+/// How often sending a large value may start before it is held back.
 const BEGUN_MAX: u32 = 3;
-/// So many empty slots are passed over in the time that one entry takes.
+/// Number of empty slots skipped per work unit.
 const EMPTY_PER_UNIT: u16 = 16;
-/// One that was begun more often has its next chance when it has not changed for so long.
+/// A held-back value is retried after it has been unmodified for this long.
 const QUIET_MS: u64 = 1000;
 
-/// How far an export has come.
+/// Progress of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Exported {
-    /// How many keys have been sent, those that changed more than once.
+    /// Keys sent so far. A key that was resent counts each time.
     pub keys_sent: u64,
-    /// How many bytes of parcels that made.
+    /// Total size of the chunks produced.
     pub bytes_sent: u64,
-    /// How many keys are still to be sent, as of now. With 0, the other shard has everything once it
-    /// has applied all parcels.
+    /// Keys currently waiting to be sent. At 0, the target has all data once it has applied all
+    /// chunks.
     pub keys_left: u64,
-    /// About how many bytes that will make.
+    /// Estimated size of the remaining keys.
     pub bytes_left: u64,
-    /// How many of these bytes are in big values that keep changing. They leave only once their slots
-    /// are sealed, so there is no use in waiting for them.
+    /// The part of `bytes_left` in large values that keep changing. They are sent after the slots
+    /// are sealed, so waiting for them is pointless.
     pub bytes_held: u64,
-    /// Whether each key has been sent once, so that only what has changed since is left.
+    /// The initial pass is complete, and only modified keys remain.
     pub is_walked: bool,
 }
 
 /// A key with the number of its database.
 type Named = (u16, Box<[u8]>);
 
-/// What is known of slots that are being sent.
+/// State of one outgoing migration job.
 #[derive(Debug)]
 pub(crate) struct Export {
     slots: SlotSet,
-    /// How often databases had been emptied or exchanged when the walk began.
+    /// The keyspace's flush epoch when the initial pass started.
     upheavals: u64,
-    /// Where the walk goes on.
+    /// Position of the initial pass.
     place: Place,
-    /// How many keys the walk has passed, and how many there were when it began.
+    /// Keys visited by the initial pass, and the total when it started.
     keys_walked: u64,
     keys_total: u64,
-    /// Keys that have changed, with the number of their database.
+    /// A database number and the dirty keys taken from it for resending.
     changed: (u16, BTreeSet<Box<[u8]>>),
-    /// The big value that is leaving, and those that come next.
+    /// The large value being sent, and those queued after it.
     current: Option<(Named, Parts)>,
     waiting: VecDeque<Named>,
-    /// How often each big value was begun.
+    /// How often sending each large value has started.
     begun: BTreeMap<Named, u32>,
-    /// Big values that have changed too often, since when, and about how many bytes they have.
+    /// Held-back values, with the time they were held back and their estimated size.
     held: BTreeMap<Named, (u64, u64)>,
     sent: Exported,
-    /// What of that was sent whole, to tell how much a key takes.
+    /// Count and total size of the keys sent in one piece, for estimating the average.
     whole: (u64, u64),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Place {
     db: u16,
-    /// The slots before have been sent.
+    /// All earlier slots have been sent.
     slot: u16,
-    /// The position in it.
+    /// The position within the slot.
     from: u64,
 }
 
 impl Engine {
-    /// Begins to send some slots to another shard, for a job. What an earlier export of the job has sent
-    /// is forgotten.
+    /// Starts exporting `slots` for a migration job, discarding any earlier export of that job.
     pub fn begin_export(&mut self, job: [u8; 20], slots: SlotSet) {
         self.end_export(job);
         let export = Export::new(slots, &self.keyspace);
         self.exports.insert(job, export);
     }
 
-    /// Appends the next records to a parcel, as many as the work allows; nothing if nothing can be sent
-    /// now. Returns how far it has come, or `None` if the job has no export here.
+    /// Appends as many records to `chunk` as `work` allows, possibly none. Returns the progress, or
+    /// `None` if the job has no export here.
     ///
-    /// Parcels have to be applied in their order. A parcel is complete whenever this returns.
+    /// The chunk is complete whenever this returns. The target must apply chunks in order.
     pub fn export(
         &mut self,
         job: [u8; 20],
@@ -122,8 +121,9 @@ impl Engine {
         }
     }
 
-    /// Drops more of what was in slots that were emptied ([`Effect::Slots`](crate::effects::Effect)); true
-    /// if nothing is left to do. What takes long to drop comes with the effects of the next entry.
+    /// Runs one step of freeing emptied slots ([`Effect::Slots`](crate::effects::Effect)). Returns
+    /// true if nothing is left to do. Values that are slow to free are returned with the next
+    /// entry's effects.
     pub fn purge(&mut self, work: &mut Work) -> bool {
         self.keyspace.purge(work)
     }
@@ -168,7 +168,7 @@ impl Export {
         }
     }
 
-    /// A database was emptied, or exchanged for another.
+    /// Restarts the export after a database was flushed or swapped.
     fn begin_anew(&mut self, keyspace: &mut Keyspace, parcel: &mut Parcel<'_>) {
         keyspace.end_leaving(&self.slots);
         parcel.emptied();
@@ -177,7 +177,7 @@ impl Export {
         *self = Export { sent, whole, ..Export::new(slots, keyspace) };
     }
 
-    /// Sends the next keys of a slot. Big values come behind them.
+    /// Advances the initial pass within one slot. Large values are queued.
     fn walk(&mut self, keyspace: &mut Keyspace, parcel: &mut Parcel<'_>, work: &mut Work) {
         let Place { db, slot, from } = self.place;
         let (database, hasher) = keyspace.leaving(db);
@@ -223,7 +223,7 @@ impl Export {
         };
     }
 
-    /// Sends a key as it is now, or what can be sent of it.
+    /// Sends the current value of a key or its deletion, or starts sending a large value.
     fn send(
         &mut self,
         keyspace: &mut Keyspace,
@@ -251,7 +251,8 @@ impl Export {
         self.count(bytes);
     }
 
-    /// Begins with a big value, unless it has been begun too often while it could change.
+    /// Starts sending a large value, or holds it back if it has restarted too often and is not
+    /// sealed.
     fn begin(&mut self, named: Named, bytes: u64, is_sealed: bool, now_ms: u64) {
         let begun = self.begun.entry(named.clone()).or_default();
         if *begun < BEGUN_MAX || is_sealed {
@@ -262,8 +263,8 @@ impl Export {
         }
     }
 
-    /// Sends the next part of a big value. If it has changed since it was begun, it is among the changed
-    /// keys, and its turn will come again.
+    /// Sends the next part of a large value. If it was modified meanwhile, stops; it is dirty and
+    /// will be sent again.
     fn send_part(
         &mut self,
         keyspace: &mut Keyspace,
@@ -288,7 +289,8 @@ impl Export {
         }
     }
 
-    /// Lets a value go that was held back, if nothing can change it any more, or nothing has for a while.
+    /// Requeues one held-back value that is sealed or has been quiet. Returns whether there was
+    /// one.
     fn release(&mut self, keyspace: &Keyspace, now_ms: u64) -> bool {
         let is_sealed =
             |key: &[u8]| keyspace.slots().state(keyspace.key(key).slot) == SlotState::Sealed;
@@ -309,7 +311,8 @@ impl Export {
 
     fn progress(&self, keyspace: &Keyspace) -> Exported {
         let is_walked = self.place.db >= keyspace.database_count();
-        // The walk ends when it has ended, however many keys were added or removed meanwhile.
+        // Keys added during the pass can exceed the initial total, so report at least one until it
+        // ends.
         let unseen = self.keys_total.saturating_sub(self.keys_walked).max(1);
         let unseen = if is_walked { 0 } else { unseen };
         let small = unseen + self.changed.1.len() as u64 + keyspace.changed_len(&self.slots);
@@ -329,7 +332,7 @@ impl Export {
     }
 }
 
-/// About how many bytes a big value makes.
+/// Estimates the encoded size of a large value.
 fn bytes_of(entry: &Entry) -> u64 {
     let bytes = match entry.value() {
         ValueRef::String(StringRef::Integer(_)) => 8,

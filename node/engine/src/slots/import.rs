@@ -1,4 +1,4 @@
-//! Taking in what another shard sends.
+//! Applies migration chunks on the target shard.
 
 use alloc::format;
 
@@ -14,18 +14,17 @@ use crate::rdb::{
 use crate::settings::Settings;
 
 const OTHER_VERSION: CommandError =
-    CommandError::fixed("ERR the parcel is of another release: upgrade the shards to the same one");
+    CommandError::fixed("ERR unsupported migration chunk version: upgrade both shards to the same release");
 const NOT_STAGED: CommandError = CommandError::fixed("ERR no slot is staged for this attempt");
-const BAD_ORDER: CommandError = CommandError::fixed("ERR malformed parcel: order of records");
+const BAD_ORDER: CommandError = CommandError::fixed("ERR malformed migration chunk: order of records");
 const NO_DATABASE: CommandError =
-    CommandError::fixed("ERR 'databases' is larger where the slot comes from");
+    CommandError::fixed("ERR 'databases' is larger on the source shard");
 
-/// Applies the records of a parcel to slots that are staged for an attempt, and returns how many they
-/// are.
+/// Applies a chunk to the slots staged for `attempt`, and returns the number of records.
 ///
 /// # Errors
-/// That a slot is not staged for it, or that the bytes are no parcel. The records before have been
-/// applied; since nobody can see them, the attempt has to be given up and nothing else is lost.
+/// Fails if a slot is not staged for this attempt or the chunk is malformed. Earlier records stay
+/// applied. They are invisible to clients, so the caller only has to abandon the attempt.
 pub(crate) fn import(
     keyspace: &mut Keyspace,
     settings: &Settings,
@@ -51,7 +50,7 @@ pub(crate) fn import(
 }
 
 fn malformed(error: RdbError) -> CommandError {
-    CommandError::text(format!("ERR malformed parcel: {error}"))
+    CommandError::text(format!("ERR malformed migration chunk: {error}"))
 }
 
 struct Importing<'i> {
@@ -116,7 +115,7 @@ impl Importing<'_> {
         loaded.map_err(malformed)
     }
 
-    /// Puts an entry under a key, whatever was there.
+    /// Inserts an entry, replacing any existing one.
     fn put(&mut self, key: &Key<'_>, mut entry: Entry, head: &Head) {
         entry.set_blessed(head.blessed);
         let last_use = self.clock.as_if(head.idle_seconds, head.frequency);
@@ -125,7 +124,7 @@ impl Importing<'_> {
         self.keyspace.insert(self.db, key, entry);
     }
 
-    /// Removes what has arrived so far.
+    /// Deletes everything imported by this attempt so far.
     fn empty(&mut self) -> Result {
         let slots = self.keyspace.slots().slots_of(SlotState::Staged, self.attempt);
         if slots.is_empty() {

@@ -1,31 +1,31 @@
-//! Slots that move from one shard to another.
+//! The engine's part in slot migration: slot states, export and import.
 //!
 //! ```text
 //! source   Served ──── SEAL ──▶ Sealed ──── DROP ──▶ Dropped
 //!             ▲                    │
-//!             └────── SERVE ───────┘   the move was cancelled
+//!             └────── SERVE ───────┘   the migration was canceled
 //!
 //! target   Served, empty ─┐
 //!          Dropped ───────┴─ STAGE ──▶ Staged ──── SERVE ──▶ Served
 //!                                        │
-//!                                        └─ DROP ──▶ Dropped   the move was cancelled
+//!                                        └─ DROP ──▶ Dropped   the migration was canceled
 //! ```
 //!
-//! Which slots a shard serves is said by its own log: `quoris.slots` changes the [`SlotState`]s, which
-//! are part of the replicated state, and a command that has a key in a slot that is not served is
-//! refused where it applies, on every replica alike. That a slot is `Served` does not mean that the
-//! shard owns it; the topology decided that before a client could ask. It means that nothing in the
-//! log speaks against it, and is so for all slots until one of them moves.
+//! A shard's own log decides which slots it serves. `quoris.slots` changes the [`SlotState`]s,
+//! which are replicated state, and a command with a key in an unserved slot is rejected at apply
+//! time on every replica. `Served` does not imply ownership, which the topology decides before a
+//! request is routed here. It only means that the log does not forbid access, and every slot is
+//! `Served` until it is migrated.
 //!
-//! A move sends values, not commands. The source's leader walks through the slots ([`Engine::export`])
-//! and then sends again whatever has changed since, until little is left; then it seals the slots and
-//! sends the rest. What it sends is cut into *parcels* ([`parcel`]), which the target's leader puts
-//! into its own log, as `quoris.import`. The target keeps them under their slots, but staged slots are
-//! out of sight: whatever walks over keys for a client passes over them, and so do expiry, `FLUSHALL`
-//! and their like.
+//! A migration sends values, not commands. The source shard's leader iterates over the slots
+//! ([`Engine::export`]), then resends the keys modified in the meantime until few remain. It then
+//! seals the slots and sends the rest. The data is split into migration chunks ([`chunk`]), which
+//! the target shard's leader appends to its own log as `quoris.import`. The target stores the keys
+//! in their slots, but staged slots are invisible: key iteration for clients, expiration and
+//! `FLUSHALL` all skip them.
 //!
-//! Every state remembers the [`Attempt`] that led to it. A job that is interrupted begins anew with the
-//! next attempt, and what an earlier one left on its way is refused.
+//! Each state records the [`MigrationAttempt`] that set it. An interrupted job restarts with a new
+//! attempt, and late messages from an earlier attempt are rejected.
 //!
 //! [`Engine::export`]: crate::Engine::export
 

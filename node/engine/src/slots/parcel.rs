@@ -1,20 +1,20 @@
-//! A piece of what moves from one shard to another.
+//! The format of a migration chunk, the unit of data sent from the source shard to the target.
 //!
 //! ```text
-//! 1                                the version of this format
-//! 0xFE number                      the records that follow are about this database
+//! 1                                format version
+//! 0xFE number                      selects the database
 //! [0xFC ms] [0xF8 seconds │ 0xF9 u8] [0xF1] type key value
-//!                                  a key with its value, expiry and last use, whatever was there
-//! 0xE0                             all that was sent before is gone
-//! 0xE1 key                         a key is gone
+//!                                  sets a key, with its expiration time and LRU/LFU metadata
+//! 0xE0                             discards everything sent before
+//! 0xE1 key                         deletes a key
 //! 0xE2 [0xFC ms] [0xF8 seconds │ 0xF9 u8] [0xF1] type key part
-//!                                  a big value begins, whatever was there
-//! 0xE3 type key part               it goes on
+//!                                  sets a key to the first part of a large value
+//! 0xE3 type key part               appends the next part
 //! ```
 //!
-//! Values, and all but what begins with `0xE`, are as in a snapshot ([`crate::snapshot`]); so are the
-//! lengths in front of strings; what a part is stands in `rdb/parts.rs`. A parcel says all that it needs itself, and records apply in their
-//! order. Whoever reads one believes nothing: bytes that are no parcel are an error.
+//! Apart from the `0xE` opcodes, records, values and strings are encoded as in a snapshot
+//! ([`crate::snapshot`]). `rdb/chunks.rs` describes the parts. A chunk is self-contained, and its
+//! records apply in order. The reader validates everything and reports malformed input as an error.
 
 use alloc::vec::Vec;
 
@@ -26,18 +26,18 @@ use crate::rdb::{
 };
 use crate::snapshot::save_entry;
 
-/// The first byte of a parcel.
+/// The first byte of a chunk.
 pub(super) const VERSION: u8 = 1;
-/// Opcodes that no file has.
+/// Opcodes that RDB files do not use.
 pub(super) const EMPTIED: u8 = 0xe0;
 pub(super) const REMOVED: u8 = 0xe1;
 pub(super) const BEGINS: u8 = 0xe2;
 pub(super) const GOES_ON: u8 = 0xe3;
 
-/// A parcel that is being filled.
+/// Appends records to a migration chunk.
 pub(super) struct Parcel<'p> {
     pub(super) bytes: &'p mut Vec<u8>,
-    /// The database that its last records are about.
+    /// The database selected by the last records.
     db: Option<u16>,
     clock: Clock,
 }
@@ -47,18 +47,18 @@ impl<'p> Parcel<'p> {
         Parcel { bytes, db: None, clock }
     }
 
-    /// The time, as of the last entry.
+    /// Returns the time of the last applied entry.
     pub(super) fn now_ms(&self) -> u64 {
         self.clock.now_ms
     }
 
-    /// All that was sent before is gone.
+    /// Appends a record that discards everything sent before.
     pub(super) fn emptied(&mut self) {
         self.open();
         self.bytes.push(EMPTIED);
     }
 
-    /// A key is gone. Returns how many bytes that takes.
+    /// Appends a deletion and returns its size in bytes.
     pub(super) fn removed(&mut self, db: u16, key: &[u8]) -> usize {
         self.select(db);
         let before = self.bytes.len();
@@ -67,7 +67,7 @@ impl<'p> Parcel<'p> {
         self.bytes.len() - before
     }
 
-    /// A key has this value. Returns how many bytes that takes.
+    /// Appends a key with its value and returns the size in bytes.
     pub(super) fn entry(&mut self, db: u16, entry: &Entry) -> usize {
         self.select(db);
         let before = self.bytes.len();
@@ -76,7 +76,8 @@ impl<'p> Parcel<'p> {
         self.bytes.len() - before
     }
 
-    /// The next part of a big value. Returns how many elements are in it, and whether it was the last.
+    /// Appends the next part of a large value. Returns its element count and whether it was the
+    /// last.
     pub(super) fn part(&mut self, db: u16, entry: &Entry, parts: &mut Parts) -> (usize, bool) {
         self.select(db);
         if parts.is_first() {

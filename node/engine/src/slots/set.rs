@@ -1,4 +1,4 @@
-//! A set of slots.
+//! A bitmap of hash slots.
 
 use alloc::boxed::Box;
 use core::fmt;
@@ -39,23 +39,20 @@ impl SlotSet {
         was_in
     }
 
-    /// Whether a slot is in it.
     #[inline]
     pub fn contains(&self, slot: Slot) -> bool {
         self.words[slot.index() / WORD_BITS] >> (slot.index() % WORD_BITS) & 1 == 1
     }
 
-    /// Whether there is none in it.
     pub fn is_empty(&self) -> bool {
         self.words.iter().all(|word| *word == 0)
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.words.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// The first from a number on.
+    /// Returns the lowest slot in the set that is at least `number`.
     pub(crate) fn first_from(&self, number: u16) -> Option<Slot> {
         let first = usize::from(number) / WORD_BITS;
         let found = self.words.iter().enumerate().skip(first).find_map(|(at, word)| {
@@ -66,7 +63,7 @@ impl SlotSet {
         found.and_then(|number| Slot::new(number as u16))
     }
 
-    /// All of them, ascending.
+    /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
         self.words.iter().enumerate().flat_map(|(at, word)| {
             let mut left = *word;
@@ -78,7 +75,7 @@ impl SlotSet {
         })
     }
 
-    /// All of them as ranges, ascending: the first slot and the last of each.
+    /// Iterates over the maximal inclusive ranges in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot)> + '_ {
         let mut slots = self.iter().peekable();
         core::iter::from_fn(move || {
@@ -123,8 +120,8 @@ impl fmt::Debug for SlotSet {
 }
 
 impl SlotSet {
-    /// Adds the slots of a word: `first-last`, or one alone. `None`, and nothing has changed, if it is
-    /// something else.
+    /// Adds a range written as `first-last`, or a single slot. Returns `None` without changes if
+    /// the text is invalid.
     pub fn add_range(&mut self, word: &str) -> Option<()> {
         let (first, last) = word.split_once('-').unwrap_or((word, word));
         let slot = |text: &str| text.parse().ok().and_then(Slot::new);

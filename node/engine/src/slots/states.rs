@@ -1,4 +1,4 @@
-//! Which slots a shard serves, by its own log.
+//! The replicated state machine that decides which slots a shard serves.
 
 use alloc::format;
 use alloc::string::String;
@@ -13,24 +13,24 @@ use crate::error::{CommandError, Result, SLOT_MOVES};
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::spec::{Begin, Find, Flags, KeyAccess, KeySpec};
 
-/// What a shard does with a slot.
+/// The migration state of a slot on this shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SlotState {
-    /// Commands may touch it, if the shard owns it.
+    /// Commands may access the slot, provided that the shard owns it.
     #[default]
     Served,
-    /// It may have moved away: nothing may touch it until that is decided.
+    /// Source shard: ownership may have moved, so all access is rejected until that is decided.
     Sealed,
-    /// It is arriving: nobody sees it yet.
+    /// Target shard: the slot is being imported and is invisible to clients.
     Staged,
-    /// It has moved away, and nothing is left of it.
+    /// The slot's keys were deleted after it was migrated away or its import was canceled.
     Dropped,
 }
 
 impl SlotState {
     const ALL: [SlotState; 4] = [Self::Served, Self::Sealed, Self::Staged, Self::Dropped];
 
-    /// Its name, which snapshots hold.
+    /// Returns the name used in snapshots.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Served => "served",
@@ -41,17 +41,16 @@ impl SlotState {
     }
 }
 
-/// One attempt of a job that moves slots. A job that is interrupted begins anew with the next.
+/// One attempt of a migration job. An interrupted job restarts with a higher attempt number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// The id of the job.
+    /// The job ID.
     pub job: [u8; 20],
-    /// The number of the attempt, which grows.
     pub number: u64,
 }
 
 impl Attempt {
-    /// An attempt as two words: forty hexadecimal digits and a number.
+    /// Parses a job ID of 40 hexadecimal digits and an attempt number.
     pub fn parse(job: &[u8], number: &[u8]) -> Option<Attempt> {
         let (pairs, rest) = job.as_chunks::<2>();
         let digit = |byte: u8| char::from(byte).to_digit(16);
@@ -66,7 +65,7 @@ impl Attempt {
         Some(Attempt { job: id, number: u64::try_from(number).ok()? })
     }
 
-    /// Whether it belongs to the same job as one that was here, and comes behind it.
+    /// Returns whether this is a different job, or a later attempt of the same job.
     fn follows(&self, other: &Attempt) -> bool {
         self.job != other.job || self.number > other.number
     }
@@ -79,21 +78,21 @@ impl fmt::Display for Attempt {
     }
 }
 
-/// What `quoris.slots` makes of slots.
+/// A state transition requested by `quoris.slots`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotChange {
-    /// The target empties them, for what will arrive.
+    /// The target empties the slots and starts importing.
     Stage,
-    /// The source lets nobody touch them any more.
+    /// The source stops serving the slots.
     Seal,
-    /// The target owns them, or the source keeps them.
+    /// The target takes over the slots, or the source resumes after a cancellation.
     Serve,
-    /// The source has lost them, or the target does not get them.
+    /// The source deletes the migrated slots, or the target discards a canceled import.
     Drop,
 }
 
 impl SlotChange {
-    /// The change that a word names.
+    /// Parses a transition name, ignoring case.
     pub fn parse(word: &[u8]) -> Option<SlotChange> {
         const ALL: [(&str, SlotChange); 4] = [
             ("stage", SlotChange::Stage),
@@ -105,8 +104,8 @@ impl SlotChange {
         found.map(|(_, change)| *change)
     }
 
-    /// What becomes of a slot: nothing if the attempt has done this to it before, and `Err` if it
-    /// cannot be done to it.
+    /// Returns the slot's next state, `None` if this attempt already made the transition, or `Err`
+    /// if it is invalid.
     fn apply(
         self,
         slot: Mark,
@@ -125,7 +124,7 @@ impl SlotChange {
             {
                 Ok(None)
             }
-            // What clients could see is never lost to a mistake of somebody else.
+            // Never stage over visible keys, so that a faulty request cannot destroy data.
             (Self::Stage, Served) if is_next && !holds_keys => Ok(Some(Staged)),
             (Self::Stage, Staged | Dropped) if is_next => Ok(Some(Staged)),
             (Self::Seal, Served) if is_next => Ok(Some(Sealed)),
@@ -136,7 +135,7 @@ impl SlotChange {
     }
 }
 
-/// What is known of a slot.
+/// A slot's state and the attempt that set it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Mark {
     state: SlotState,
@@ -144,30 +143,27 @@ struct Mark {
     attempt: Option<Attempt>,
 }
 
-/// The slots that are not served, for whoever has to ask often.
+/// Bitmaps of the slots that are not served, for fast lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Away {
-    /// All of them.
+    /// Staged, sealed and dropped slots.
     pub(crate) all: SlotSet,
-    /// Those that are arriving, which nobody sees.
     pub(crate) staged: SlotSet,
-    /// Those that nobody may touch until it is decided who has them.
     pub(crate) sealed: SlotSet,
 }
 
 /// The states of all slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotStates {
-    /// The place of each slot's mark; empty until a slot moves.
+    /// For each slot, an index into `records`. Empty until the first migration.
     places: Vec<u16>,
-    /// All different marks, in the order of the slots that have them first.
+    /// The distinct records, in order of first occurrence.
     marks: Vec<Mark>,
     /// None if all are served.
     away: Option<Arc<Away>>,
 }
 
 impl SlotStates {
-    /// The state of a slot.
     pub fn state(&self, slot: Slot) -> SlotState {
         self.mark(slot).state
     }
@@ -181,7 +177,7 @@ impl SlotStates {
         self.places.get(slot.index()).map_or_else(Mark::default, |at| self.marks[*at as usize])
     }
 
-    /// Whether commands may touch a slot.
+    /// Returns whether commands may access a slot.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.away.as_ref().is_none_or(|away| !away.all.contains(slot))
@@ -198,7 +194,7 @@ impl SlotStates {
         all_slots().filter(|slot| self.mark(*slot) == wanted).collect()
     }
 
-    /// The states that slots are in because of moves, with the attempts and the slots.
+    /// Groups the slots that a migration has touched by state and attempt.
     pub fn groups(&self) -> impl Iterator<Item = (SlotState, Attempt, SlotSet)> + '_ {
         self.marks.iter().filter_map(|mark| {
             let attempt = mark.attempt?;
@@ -210,10 +206,10 @@ impl SlotStates {
         self.away.as_ref()
     }
 
-    /// Changes the states of some slots, all or none. Returns those that are not what they were.
+    /// Atomically applies a transition to `slots`, and returns those whose state changed.
     ///
     /// # Errors
-    /// That one of them is not in a state for this.
+    /// Fails without changes if the transition is invalid for one of the slots.
     pub(crate) fn change(
         &mut self,
         change: SlotChange,
@@ -245,7 +241,7 @@ impl SlotStates {
         let (mut places, mut marks) = (vec![0; SLOT_COUNT], Vec::<Mark>::new());
         let mut away = Away::default();
         for (slot, mark) in all_slots().zip(of_slots) {
-            // Neighbours mostly have the same.
+            // Adjacent slots usually have the same record.
             let last = usize::from(slot.index().checked_sub(1).map_or(0, |before| places[before]));
             let known = if marks.get(last) == Some(mark) {
                 Some(last)
@@ -271,8 +267,8 @@ impl SlotStates {
         SlotStates { places, marks, away }
     }
 
-    /// The states as a text, for snapshots and digests: a line for each group; empty if no slot ever
-    /// moved.
+    /// Serializes the states for snapshots and digests, one line per group. Empty if no slot was
+    /// ever migrated.
     pub fn to_text(&self) -> String {
         let mut text = String::new();
         for (state, attempt, slots) in self.groups() {
@@ -297,11 +293,11 @@ impl SlotStates {
         Some(SlotStates::of(&marks))
     }
 
-    /// Refuses a command that has a key in a slot that is not served. What a leader proposes on its own
-    /// account looks at each key itself.
+    /// Rejects a command with a key in an unserved slot. Internal commands are exempt and check
+    /// each key themselves.
     ///
     /// # Errors
-    /// `TRYAGAIN`.
+    /// Returns `TRYAGAIN` if a key's slot is not served.
     #[inline]
     pub(crate) fn check(&self, command: &Command, args: &Args<'_>) -> Result {
         match &self.away {
@@ -325,7 +321,7 @@ impl Away {
             return args.try_get(at).is_none_or(|_| self.serves_key(at, args));
         }
         let mut words = Vec::new();
-        // A request that does not fit fails in the handler, with the handler's words.
+        // Malformed arguments are left for the handler to reject with its own error.
         let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
         words.into_iter().all(|word| self.serves_key(word, args))
     }
@@ -369,10 +365,10 @@ mod tests {
             (&[(Stage, 1), (Serve, 1)], Ok(SlotState::Served)),
             (&[(Stage, 1), (Drop, 1), (Stage, 2)], Ok(SlotState::Staged)),
             (&[(Stage, 1), (Stage, 2), (Serve, 2)], Ok(SlotState::Served)),
-            // Said twice.
+            // Repeated transitions are idempotent.
             (&[(Seal, 1), (Seal, 1), (Drop, 1), (Drop, 1)], Ok(SlotState::Dropped)),
             (&[(Stage, 1), (Stage, 1), (Serve, 1), (Serve, 1)], Ok(SlotState::Served)),
-            // By an attempt that is over.
+            // Stale attempts are rejected.
             (&[(Seal, 1), (Serve, 1), (Seal, 1)], Err(())),
             (&[(Stage, 1), (Serve, 1), (Stage, 1)], Err(())),
             (&[(Stage, 2), (Stage, 1)], Err(())),

@@ -10,7 +10,7 @@ use crate::rdb::{END, Format, Input, RdbError, Record, load_value};
 /// value at once, so that it needs memory for one value only.
 #[derive(Debug)]
 pub struct Checker {
-    /// The pieces since the last record boundary.
+    /// The chunks since the last record boundary.
     partial: Vec<u8>,
     partial_max: usize,
     /// The current record has outgrown `partial_max`.
@@ -32,8 +32,8 @@ impl Checker {
         }
     }
 
-    /// Takes the next piece. `is_inside_record` is what [`crate::Engine::is_inside_record`] returned
-    /// after it. A record that spans pieces must end with a piece.
+    /// Checks the next chunk. `is_inside_record` is what [`crate::Engine::is_inside_record`]
+    /// returned after it. A record that spans chunks must end at the end of a chunk.
     ///
     /// # Errors
     /// The error that loading the snapshot would give.
@@ -80,10 +80,10 @@ impl Checker {
         Ok(rest)
     }
 
-    /// Checks the state beside the keys, after the last piece.
+    /// Checks the metadata. Call it after the last chunk.
     ///
     /// # Errors
-    /// As [`Checker::take`].
+    /// See [`Checker::push`].
     pub fn finish(mut self) -> Result<(), RdbError> {
         self.state.take(&[END])?;
         self.state.finish().map(drop)

@@ -1,21 +1,21 @@
-//! The whole state as bytes, and back.
+//! Snapshots: serialization of the whole engine state.
 //!
 //! ```text
 //! "REDIS0010"
-//! 0xFA name value        the state beside the keys: hash seed, last stamp, settings, scripts
-//! 0xF5 source            a library of functions
-//! 0xFE number            the entries that follow are in this database
-//! 0xFB keys expiring     how many there are in it, about
+//! 0xFA name value        metadata: hash seed, last stamp, settings, scripts
+//! 0xF5 source            a function library
+//! 0xFE number            selects the database
+//! 0xFB keys expiring     database size hint
 //! [0xFC ms u64] [0xF1] type key value
 //! …
 //! 0xFF, CRC-64 of everything before
 //! ```
 //!
-//! It is an RDB file (see [`crate::rdb`]), so that other tools can read a backup. Neither side of it
-//! needs all of it at once: [`Engine::begin_snapshot`] fixes the moment, and
-//! [`Engine::write_snapshot`] writes some of it whenever there is time, while entries are applied;
-//! [`Loader`] takes it in pieces, and may do so on another thread. The order of the keys means
-//! nothing: what changes early is written early.
+//! A snapshot is an RDB file (see [`crate::rdb`]), so other tools can read a backup. Both
+//! directions are incremental. [`Engine::begin_snapshot`] fixes the point in time, and
+//! [`Engine::write_snapshot`] emits it in steps while log entries continue to be applied.
+//! [`Loader`] accepts it in chunks and can run on another thread. The order of keys is not
+//! significant: keys that are modified early are written early.
 
 mod check;
 mod read;

@@ -1,4 +1,4 @@
-//! Reading a snapshot, or another server's RDB file, in pieces.
+//! Incrementally loads a snapshot, or an RDB file from another server.
 
 use alloc::borrow::Cow;
 use alloc::string::String;
@@ -14,20 +14,20 @@ use crate::scripting::Scripting;
 use crate::settings::Settings;
 use crate::slots::SlotStates;
 
-/// Takes in a snapshot. It may be sent to another thread, unlike the engine that it becomes.
+/// Builds an engine from a snapshot that arrives in chunks. Unlike the engine, it is `Send`.
 #[derive(Debug)]
 pub struct Loader {
-    /// What could not be read yet because its end has not arrived.
+    /// Buffered bytes of an incomplete record.
     rest: Vec<u8>,
-    /// It is worth another look when there are so many bytes. Doubling keeps a big value, which is
-    /// read from its beginning each time, from being read more than twice as long as needed.
+    /// Buffer length at which parsing is retried. A large value is parsed from its start each time,
+    /// so doubling keeps the total work linear.
     retry_at: usize,
-    /// Bytes of all records that were read.
+    /// Total size of the records parsed.
     position: u64,
     checksum: u64,
     has_checksum: bool,
     format: Format,
-    /// What is drawn for a file that is not ours.
+    /// Fallback seeds, present when loading a foreign RDB file.
     seeds: Option<Seeds>,
     stage: Stage,
     state: State,
@@ -43,7 +43,7 @@ enum Stage {
     Complete,
 }
 
-/// The state beside the keys, as far as it was read.
+/// The state other than keys, as far as it has been read.
 #[derive(Debug, Default)]
 struct State {
     hash_seed: Option<[u8; 16]>,
@@ -52,7 +52,7 @@ struct State {
     settings: Settings,
     slots: SlotStates,
     feed: Option<Feed>,
-    /// Fields about scripts. They are compiled where the engine is.
+    /// Auxiliary fields about scripts, which are decoded on the engine's thread.
     scripts: Vec<(String, Vec<u8>)>,
     libraries: Vec<Vec<u8>>,
 }
@@ -84,21 +84,22 @@ impl Default for Loader {
 }
 
 impl Loader {
-    /// For what [`Engine::write_snapshot`] writes, without the magic number in front of it and the
-    /// checksum behind it.
+    /// Creates a loader for the output of [`Engine::write_snapshot`], which has no file header or
+    /// checksum.
     pub fn of_state() -> Self {
         Loader { stage: Stage::Records, has_checksum: false, ..Loader::default() }
     }
 
-    /// For a file of any server.
+    /// Creates a loader for an RDB file from any server. `seeds` apply if the file has no hash
+    /// seed.
     pub fn of_file(seeds: Seeds) -> Self {
         Loader { seeds: Some(seeds), ..Loader::default() }
     }
 
-    /// Takes in the next bytes.
+    /// Parses the next chunk of input.
     ///
     /// # Errors
-    /// That they are not those of a snapshot of this or an earlier version.
+    /// Fails if the data is malformed, unsupported or from a newer version.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), RdbError> {
         if self.rest.is_empty() {
             let read = self.read(bytes)?;
@@ -114,11 +115,11 @@ impl Loader {
         Ok(())
     }
 
-    /// Reads what has been put off: a big value is not looked at again whenever a little more of it
-    /// has arrived.
+    /// Parses all buffered input now. [`Loader::push`] defers this while a large value is
+    /// incomplete.
     ///
     /// # Errors
-    /// As [`Loader::take`].
+    /// See [`Loader::push`].
     pub fn catch_up(&mut self) -> Result<(), RdbError> {
         let mut rest = core::mem::take(&mut self.rest);
         let read = self.read(&rest)?;
@@ -127,10 +128,10 @@ impl Loader {
         Ok(())
     }
 
-    /// The state that was taken in.
+    /// Returns the loaded engine.
     ///
     /// # Errors
-    /// That it is not complete or contradicts itself.
+    /// Fails if the input is incomplete, malformed or has trailing bytes.
     pub fn finish(mut self) -> Result<Engine, RdbError> {
         self.catch_up()?;
         if self.stage != Stage::Complete {
@@ -140,7 +141,7 @@ impl Loader {
             return Err(RdbError::Corrupt("end of snapshot"));
         }
         if self.seeds.is_some() {
-            // Nobody can go on with another shard's.
+            // A replication stream cannot be continued by a different shard.
             self.state.feed = None;
         }
         let keys = match self.keys {
@@ -150,7 +151,7 @@ impl Loader {
         self.state.into_engine(keys.keyspace)
     }
 
-    /// Whether the end was read. What is behind it is somebody else's, and forgotten here.
+    /// Returns whether the end of the file was reached, and if so discards any trailing bytes.
     pub fn has_ended(&mut self) -> bool {
         let has_ended = self.stage == Stage::Complete;
         if has_ended {
@@ -172,7 +173,7 @@ impl Loader {
         &self.skipped
     }
 
-    /// Where the record begins that is read next, or that could not be read.
+    /// Returns the byte offset of the next record, or of the one that failed.
     pub fn position(&self) -> u64 {
         self.position
     }
@@ -231,9 +232,9 @@ impl Loader {
             Record::Sizes { .. } | Record::SlotSizes { .. } => {}
             Record::Database(number) => self.keys()?.select(number),
             Record::Entry { head, kind, key } => {
-                // It may turn out not to be complete yet, and is then read again.
+                // An incomplete entry is parsed again once more bytes arrive.
                 match self.keys()?.read_entry(&head, kind, &key, input) {
-                    // Only another server's file may have one.
+                    // Empty collections are tolerated only in foreign files.
                     Err(RdbError::Empty) if self.seeds.is_some() => self.skipped.empty_key(),
                     outcome => outcome?,
                 }
@@ -255,10 +256,10 @@ impl Loader {
 }
 
 impl Engine {
-    /// The state that a snapshot holds.
+    /// Loads a complete snapshot.
     ///
     /// # Errors
-    /// That the bytes are not a snapshot of this or an earlier version.
+    /// Fails if the data is malformed, unsupported or from a newer version.
     pub fn restore(snapshot: &[u8]) -> Result<Engine, RdbError> {
         let mut loader = Loader::default();
         loader.take(snapshot)?;
@@ -292,7 +293,7 @@ impl Keys {
 }
 
 impl State {
-    /// Reads one auxiliary field; names that are not ours mean nothing here.
+    /// Reads one auxiliary field. Names without the `quoris-` prefix are ignored.
     fn read(&mut self, name: &[u8], value: Cow<'_, [u8]>) -> Result<(), RdbError> {
         const BAD: RdbError = RdbError::Corrupt("auxiliary field");
         let Ok(name) = core::str::from_utf8(name) else { return Ok(()) };
@@ -327,7 +328,7 @@ impl State {
         Ok(())
     }
 
-    /// An empty keyspace with what is known before the first key.
+    /// Creates an empty keyspace from the metadata read before the first key.
     fn keys(&self, seeds: Option<Seeds>) -> Result<Keys, RdbError> {
         let seed = self.hash_seed.or(seeds.map(|seeds| seeds.hash));
         let seed = seed.ok_or(RdbError::Corrupt("snapshot without a hash seed"))?;

@@ -1,4 +1,4 @@
-//! A file as the requests that make what is in it.
+//! Converts an RDB file into the commands that recreate its contents.
 
 use alloc::vec::Vec;
 
@@ -10,17 +10,19 @@ use crate::rdb::{Format, Input, RdbError, Record, crc64, load_value, seal};
 use crate::slot::Slot;
 use crate::slots::{SlotSet, SlotState, SlotStates};
 
-/// Turns an RDB file of any server, in pieces, into requests: `SELECT` where the database changes,
-/// `RESTORE` (and `BLESS`) for each key, `FUNCTION LOAD` for each library. Made twice, they do no harm.
+/// Incrementally converts an RDB file from any server into commands: `SELECT` when the database
+/// changes, `RESTORE` (and `BLESS`) per key, and `FUNCTION LOAD` per library. The commands are
+/// idempotent.
 #[derive(Debug)]
 pub struct Unpacker {
-    /// What could not be read yet because its end has not arrived.
+    /// Buffered bytes of an incomplete record.
     rest: Vec<u8>,
-    /// It is worth another look when there are so many bytes.
+    /// Buffer length at which parsing is retried.
     retry_at: usize,
     format: Option<Format>,
     rebuild: Rebuild,
-    /// Slots that had not arrived as a whole when the file was written: another shard's has them.
+    /// Slots that were still being imported when the file was written. They are skipped, because
+    /// the source shard's file has them.
     staged: SlotSet,
     position: u64,
     /// CRC-64 of the bytes before `position`.
@@ -38,7 +40,7 @@ pub struct Unpacker {
 
 impl Default for Unpacker {
     fn default() -> Self {
-        // The values are only looked at, so it does not matter how their members are hashed.
+        // Values are only validated, so the hash seed is irrelevant.
         let rebuild = Rebuild::new(&KeyHasher::new([0; 16]));
         let (rest, retry_at, position, staged) = (Vec::new(), 0, 0, SlotSet::default());
         Unpacker {
@@ -65,10 +67,11 @@ impl Unpacker {
         self.expansion_max = bytes;
     }
 
-    /// Takes the next bytes, and appends the requests that they complete. Returns how many those are.
+    /// Parses the next chunk, appends the completed commands to `requests` and returns their
+    /// number.
     ///
     /// # Errors
-    /// That the bytes are not those of such a file, or hold what is not supported.
+    /// Fails if the data is malformed or unsupported.
     pub fn take(&mut self, bytes: &[u8], requests: &mut Vec<u8>) -> Result<usize, RdbError> {
         self.rest.extend_from_slice(bytes);
         if self.rest.len() < self.retry_at {
@@ -77,16 +80,16 @@ impl Unpacker {
         self.unpack(requests)
     }
 
-    /// There are no more bytes.
+    /// Converts the remaining input at the end of the file.
     ///
     /// # Errors
-    /// As [`Unpacker::take`], and that the file is not complete.
+    /// Fails like [`RdbToCommands::push`], or if the file is incomplete.
     pub fn finish(&mut self, requests: &mut Vec<u8>) -> Result<usize, RdbError> {
         let count = self.unpack(requests)?;
         if self.is_complete { Ok(count) } else { Err(RdbError::Truncated) }
     }
 
-    /// Where the record begins that is read next, or that could not be read.
+    /// Returns the byte offset of the next record, or of the one that failed.
     pub fn position(&self) -> u64 {
         self.position
     }
@@ -125,7 +128,7 @@ impl Unpacker {
         Ok(count)
     }
 
-    /// Reads a record; true if there is a request for it.
+    /// Converts one record and returns whether it produced a command.
     fn next(&mut self, input: &mut Input<'_>, requests: &mut Vec<u8>) -> Result<bool, RdbError> {
         let Some(format) = self.format else {
             self.format = Some(Format::read(input)?);

@@ -1,4 +1,4 @@
-//! Writing a snapshot in steps, or digesting what one would hold.
+//! Writes a snapshot incrementally, or computes the digest of what a snapshot would contain.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -16,77 +16,77 @@ use crate::rdb::{
 use crate::slot::{SLOT_COUNT, Slot};
 use crate::slots::{SlotSet, SlotState};
 
-/// A step ends after so many bytes, or entries that were looked at.
+/// A step ends after this many bytes written or entries visited.
 const STEP_BYTES: usize = 16 * 1024;
 const STEP_ENTRIES: usize = 150;
 
-/// A walk through the state as it was at one moment, which makes a record of each entry.
+/// A pass over the state as of one point in time that produces one record per entry.
 #[derive(Debug)]
 pub(crate) struct Writing {
-    /// What comes before the keys.
+    /// Encoded metadata that precedes the keys.
     state: Vec<u8>,
     records: Records,
-    /// Big entries that changed before they were written.
+    /// Pre-images of large entries that are waiting to be written.
     waiting: VecDeque<(u16, Entry)>,
     current: Option<Current>,
-    /// How many keys have been begun, and how many there are.
+    /// Keys started so far, and the total.
     keys: (u64, u64),
 }
 
-/// What the records are for.
+/// Where the records go.
 #[derive(Debug)]
 enum Records {
-    /// A snapshot holds them.
+    /// Into a snapshot.
     Saved {
-        /// The database that the entries which were written last are in.
+        /// The database selected by the last record.
         selected: Option<u16>,
         compressor: Option<Compressor>,
-        /// For a replica of another kind.
+        /// Present if this is a full resync of a Redis replica.
         copied: Option<Copied>,
     },
-    /// They are summed up, and forgotten.
+    /// Into a digest. The bytes are discarded.
     Summed(Summing),
 }
 
-/// What a copy for a replica of another kind takes.
+/// Extra state for the full resync of a Redis replica.
 #[derive(Debug, Default)]
 struct Copied {
-    /// Keys of others are not there for clients; `None` if all are.
+    /// The slots to include, or `None` if all slots are served.
     served: Option<SlotSet>,
-    /// What the entry that is being written has of deadlines.
+    /// Field TTLs of the current entry, which the Redis 7.0 format cannot hold.
     deadlines: Vec<(Vec<u8>, u64)>,
-    /// The same of all entries, as commands.
+    /// Commands that set those TTLs, to be sent after the RDB file.
     behind: Told,
 }
 
-/// A big entry that is being written in pieces.
+/// A large entry that is being written incrementally.
 #[derive(Debug)]
 struct Current {
     db: u16,
     key: Vec<u8>,
     pieces: Pieces,
-    /// The entry, if it is no longer in its database as it was.
+    /// The pre-image, if the live entry has been modified or deleted.
     apart: Option<Entry>,
 }
 
 impl Engine {
-    /// Begins a snapshot of the state as it is now. [`Engine::write_snapshot`] has to be called until
-    /// it is complete before the next may begin, even if nobody wants it any more. Long strings are
-    /// compressed if that is wanted, which takes several times as long.
+    /// Starts a snapshot of the current state. [`Engine::write_snapshot`] must be called to
+    /// completion before another can start, even if the result is no longer needed. `compress`
+    /// enables LZF for long strings, which is several times slower.
     ///
     /// # Panics
-    /// If another one is being written.
+    /// Panics if a snapshot or digest is in progress.
     pub fn begin_snapshot(&mut self, compresses: bool) {
         let mut state = Vec::new();
         self.save_state(&mut state);
         self.begin_saving(state, compresses, None);
     }
 
-    /// Begins a copy of the state for a server of another kind, which may be as old as Redis 7.0.
-    /// [`Engine::write_copy`] writes it.
+    /// Starts a snapshot for the full resync of a Redis replica, in a format that Redis 7.0 can
+    /// load. Continue with [`Engine::write_full_resync`].
     ///
     /// # Panics
-    /// If a snapshot is being written.
+    /// Panics if a snapshot or digest is in progress.
     pub fn begin_copy(&mut self, compresses: bool) {
         let served = self.keyspace.slots().all_in(SlotState::Served);
         let served = (served.len() < SLOT_COUNT).then_some(served);
@@ -114,7 +114,7 @@ impl Engine {
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
         let keys = (0, databases.map(|database| database.all_len() as u64).sum());
         let writing = Writing { state, records, waiting: VecDeque::new(), current: None, keys };
-        assert!(self.writing.replace(writing).is_none(), "one walk is made at a time");
+        assert!(self.writing.replace(writing).is_none(), "only one snapshot or digest can be in progress");
     }
 
     /// Whether a snapshot is being written.
@@ -128,28 +128,27 @@ impl Engine {
         self.writing.as_ref().is_some_and(|writing| writing.current.is_some())
     }
 
-    /// Begins to digest the state as it is now: [`Engine::digest`], but in steps, while entries are
-    /// applied. [`Engine::continue_digest`] has to be called until it is complete.
+    /// Starts computing [`Engine::digest`] of the current state incrementally, while entries
+    /// continue to be applied. [`Engine::continue_digest`] must be called to completion.
     ///
     /// # Panics
-    /// If a snapshot is being written, or another digest made.
+    /// Panics if a snapshot or digest is in progress.
     pub fn begin_digest(&mut self) {
         let summing = Summing::new(self.digested_state());
         self.begin_walk(Vec::new(), Records::Summed(summing));
     }
 
-    /// Whether a digest is being made.
     pub fn is_digesting(&self) -> bool {
         self.writing.is_some() && !self.is_writing_snapshot()
     }
 
-    /// Digests some more, for a fraction of a millisecond; returns the digest once it is complete.
-    /// `buffer` is only memory to work in.
+    /// Runs one step, of a fraction of a millisecond, and returns the digest once it is complete.
+    /// `buffer` is scratch space.
     ///
     /// # Panics
-    /// If none has begun.
+    /// Panics if no digest is in progress.
     pub fn continue_digest(&mut self, buffer: &mut Vec<u8>) -> Option<u128> {
-        assert!(self.is_digesting(), "a digest has begun");
+        assert!(self.is_digesting(), "no digest is in progress");
         let mut writing = self.writing.take()?;
         buffer.clear();
         let goes_on = writing.step(&mut self.keyspace, buffer);
@@ -162,12 +161,12 @@ impl Engine {
         None
     }
 
-    /// How many keys of the snapshot that is being written are in it, and how many will be.
+    /// Returns the number of keys written and the total, for the snapshot in progress.
     pub fn snapshot_progress(&self) -> Option<(u64, u64)> {
         self.writing.as_ref().map(|writing| writing.keys)
     }
 
-    /// Bytes of values that have changed or gone, and are kept until a snapshot or digest has them.
+    /// Returns the memory held by pre-images that a snapshot or digest has not processed yet.
     pub fn aside_bytes(&self) -> usize {
         let Some(writing) = &self.writing else { return 0 };
         let databases = (0..self.keyspace.database_count()).map(|db| self.keyspace.database(db));
@@ -175,23 +174,23 @@ impl Engine {
         databases.map(Database::aside_bytes).chain(big).sum()
     }
 
-    /// Appends the next piece of the snapshot, without the magic number in front of it and the
-    /// checksum behind it. False if that was the last.
+    /// Appends the next chunk of the snapshot, excluding the file header and checksum. Returns
+    /// false after the last chunk.
     ///
     /// # Panics
-    /// If none has begun.
+    /// Panics if no snapshot is in progress.
     pub fn write_snapshot(&mut self, out: &mut Vec<u8>) -> bool {
         self.write_copy(out, &mut Vec::new())
     }
 
-    /// The same for a copy. What such a file cannot hold goes to `behind`, as commands that are to be
-    /// repeated once all of it has been read.
+    /// Like [`Engine::write_snapshot`], for a full resync. Data that the RDB format cannot hold is
+    /// appended to `trailer`, as commands to send after the file.
     ///
     /// # Panics
-    /// If none has begun.
+    /// Panics if no snapshot is in progress.
     pub fn write_copy(&mut self, out: &mut Vec<u8>, behind: &mut Vec<u8>) -> bool {
-        assert!(!self.is_digesting(), "a snapshot has begun");
-        let writing = self.writing.as_mut().expect("a snapshot has begun");
+        assert!(!self.is_digesting(), "a digest is in progress, not a snapshot");
+        let writing = self.writing.as_mut().expect("a snapshot must be in progress");
         let goes_on = writing.step(&mut self.keyspace, out);
         if let Records::Saved { copied: Some(copied), .. } = &mut writing.records {
             behind.append(&mut copied.behind.take());
@@ -203,10 +202,12 @@ impl Engine {
         goes_on
     }
 
-    /// A whole snapshot at once. One that is being written is given up for it, and so is a digest.
+    /// Returns a complete RDB file in one blocking call. Abandons any snapshot or digest in
+    /// progress.
     pub fn snapshot(&mut self) -> Vec<u8> {
         if let Some(mut given_up) = self.writing.take() {
-            // All entries have to bear the same mark before another walk may begin.
+            // Finish the pass, because all entries must have the same mark before the next one
+            // starts.
             while given_up.step(&mut self.keyspace, &mut Vec::new()) {}
         }
         let mut out = Format::HEADER.to_vec();
@@ -248,7 +249,7 @@ impl Engine {
 }
 
 impl Writing {
-    /// Writes some more. False once everything has been written.
+    /// Runs one step. Returns false once everything has been written.
     fn step(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> bool {
         out.append(&mut self.state);
         if self.current.is_some() {
@@ -267,18 +268,18 @@ impl Writing {
         while out.len() < full && seen < STEP_ENTRIES && self.current.is_none() {
             match self.write_part(keyspace, out) {
                 Some(entries) => seen += entries,
-                // What was set aside during the walk has been written, or waits.
+                // The pass is complete. Only queued large pre-images remain.
                 None => return !self.waiting.is_empty(),
             }
         }
         true
     }
 
-    /// Writes some of the entries that changed before the walk came to them.
+    /// Writes a batch of pre-images and queues the large ones.
     fn write_aside(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
         let mut aside = Vec::new();
         for database in keyspace.being_saved().0 {
-            let db = database.saved_as().expect("it is being saved");
+            let db = database.saved_as().expect("the database is being saved");
             database.take_aside(|entry| aside.push((db, entry)));
         }
         for (db, entry) in aside {
@@ -293,13 +294,12 @@ impl Writing {
         }
     }
 
-    /// Writes a part of a slot, and returns how many entries are in it. `None` if there is no part
-    /// left.
+    /// Writes one table part. Returns the number of entries visited, or `None` if no parts remain.
     fn write_part(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) -> Option<usize> {
         let Writing { records, current, keys, .. } = self;
         let (mut databases, _) = keyspace.being_saved();
         let seen = databases.find_map(|database| {
-            let db = database.saved_as().expect("it is being saved");
+            let db = database.saved_as().expect("the database is being saved");
             let seen = database.save_part(&mut |entry| {
                 keys.0 += 1;
                 if !records.have(entry) {
@@ -314,7 +314,7 @@ impl Writing {
             });
             if seen.is_none() {
                 if database.has_aside() {
-                    // The next step begins with that.
+                    // End this step. The next one starts with the pre-images.
                     return Some(STEP_ENTRIES);
                 }
                 database.end_saving();
@@ -328,7 +328,7 @@ impl Writing {
         seen
     }
 
-    /// Writes the next piece of the big entry that has been begun.
+    /// Continues writing the current large entry.
     fn write_current(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
         let Some(current) = &mut self.current else { return };
         let (mut databases, hasher) = keyspace.being_saved();
@@ -344,7 +344,7 @@ impl Writing {
                 }
             } else {
                 current.apart = database.take_aside_of(&current.key, hasher);
-                assert!(current.apart.is_some(), "what changes is set aside");
+                assert!(current.apart.is_some(), "a modified unsaved entry must have a pre-image");
             }
         }
         drop(databases);
@@ -372,7 +372,7 @@ impl Records {
         self.close(out);
     }
 
-    /// Whether an entry belongs to them.
+    /// Returns whether an entry belongs in the output.
     fn have(&self, entry: &Entry) -> bool {
         match self {
             Self::Saved { copied: Some(Copied { served: Some(served), .. }), .. } => {
@@ -382,7 +382,7 @@ impl Records {
         }
     }
 
-    /// Says behind the file what it cannot hold of the entry that is being written.
+    /// Moves the current entry's omitted field TTLs to the trailer.
     fn tell_deadlines(&mut self, db: u16, key: &[u8]) {
         if let Self::Saved { copied: Some(Copied { deadlines, behind, .. }), .. } = self {
             behind.deadlines(db, key, deadlines);
@@ -390,7 +390,7 @@ impl Records {
         }
     }
 
-    /// What is written from here on is the record of an entry of this database.
+    /// Starts the record of an entry in database `db`.
     fn open(&mut self, db: u16, out: &mut Vec<u8>) {
         match self {
             Self::Saved { selected, .. } => select(db, selected, out),
@@ -398,7 +398,7 @@ impl Records {
         }
     }
 
-    /// It is complete.
+    /// Ends the current record.
     fn close(&mut self, out: &[u8]) {
         if let Self::Summed(summing) = self {
             summing.close(out);
@@ -431,7 +431,7 @@ fn begin(db: u16, entry: &Entry, records: &mut Records, out: &mut Vec<u8>) -> Cu
     Current { db, key: entry.key().to_vec(), pieces: Pieces::default(), apart: None }
 }
 
-/// Says which database the next entries are in, if the last ones were in another.
+/// Emits a database selector if `db` is not the selected one.
 fn select(db: u16, selected: &mut Option<u16>, out: &mut Vec<u8>) {
     if selected.replace(db) != Some(db) {
         out.push(DATABASE);

@@ -2,22 +2,20 @@
 
 use super::keys::KeyAccess;
 
-/// What an argument is.
+/// The argument types of `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArgKind {
-    /// A key.
     Key,
     /// Any bytes.
     String,
     /// A 64-bit integer.
     Integer,
-    /// A double.
     Double,
-    /// A point in time.
+    /// A Unix timestamp.
     UnixTime,
     /// A glob pattern.
     Pattern,
-    /// A literal word and nothing else.
+    /// A keyword without a value.
     Token,
     /// Exactly one of the children.
     OneOf,
@@ -30,15 +28,14 @@ pub enum ArgKind {
 pub struct Arg {
     /// Its name in the documentation.
     pub name: &'static str,
-    /// What it is.
     pub kind: ArgKind,
-    /// The literal word before it, or the word that it is.
+    /// The keyword that precedes it, or that it consists of.
     pub token: Option<&'static str>,
     /// May be left out.
     pub optional: bool,
     /// May be repeated.
     pub multiple: bool,
-    /// The word before it is repeated with it.
+    /// The keyword is repeated with each value.
     pub repeats_token: bool,
     /// Children of a block or a choice.
     pub children: &'static [Arg],
@@ -89,7 +86,7 @@ pub const fn pattern(name: &'static str) -> Arg {
     arg(name, ArgKind::Pattern)
 }
 
-/// A literal word.
+/// A keyword without a value.
 pub const fn token(name: &'static str, word: &'static str) -> Arg {
     let mut made = arg(name, ArgKind::Token);
     made.token = Some(word);
@@ -125,7 +122,7 @@ impl Arg {
         self
     }
 
-    /// May be repeated, each time after its word.
+    /// May be repeated, each time preceded by the keyword `word`.
     #[must_use]
     pub const fn multiple_after(self, word: &'static str) -> Arg {
         let mut made = self.after(word).multiple();
@@ -147,7 +144,7 @@ impl Arg {
         self
     }
 
-    /// The fewest words that this argument takes once.
+    /// Returns the minimum number of request arguments that one occurrence takes.
     pub(super) const fn words(&self) -> i32 {
         let own = match self.kind {
             ArgKind::Token => return 1,
@@ -179,7 +176,7 @@ impl Arg {
         if self.token.is_some() { own + 1 } else { own }
     }
 
-    /// Whether the number of words can vary.
+    /// Returns whether the number of request arguments can vary.
     const fn varies(&self) -> bool {
         if self.optional || self.multiple {
             return true;
@@ -200,7 +197,8 @@ impl Arg {
     }
 }
 
-/// Number of words of a command whose own name takes `name_words`; negative if a minimum.
+/// Computes the arity of a command whose name takes `name_words` arguments. Negative means a
+/// minimum.
 pub(super) const fn arity(args: &[Arg], name_words: i32) -> i32 {
     let mut words = name_words;
     let mut varies = false;

@@ -1,21 +1,20 @@
-//! Which words of a request name channels that it publishes to or subscribes to. `ACL` rules are about
-//! these; whoever only leaves channels needs no right to them.
+//! Locates the channel arguments that ACL rules apply to. Unsubscribing needs no channel
+//! permission.
 
-/// Where channels stand.
+/// Which arguments of a command are channels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channels {
-    /// Nowhere.
     None,
-    /// The first word behind the name.
+    /// The first argument after the name.
     One,
-    /// All words behind the name.
+    /// All arguments after the name.
     All,
-    /// The same, but each is a pattern of channels.
+    /// All arguments after the name, as patterns.
     Patterns,
 }
 
 impl Channels {
-    /// The places of the channels in a request of so many words.
+    /// Returns the indexes of the channels in a request of `len` arguments.
     pub fn words(self, len: usize) -> core::ops::Range<usize> {
         match self {
             Self::None => 0..0,

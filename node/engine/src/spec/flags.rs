@@ -7,13 +7,13 @@ macro_rules! bit_set {
         pub struct $name($repr);
 
         impl $name {
-            /// All there are.
+            /// Every member.
             pub const ALL: $name = $name(0 $(| 1 << $bit)*);
             /// The empty set.
             pub const NONE: $name = $name(0);
             $($(#[$item_doc])* pub const $item: $name = $name(1 << $bit);)*
 
-            /// Both sets together.
+            /// Returns the union.
             #[must_use]
             pub const fn or(self, other: $name) -> $name {
                 $name(self.0 | other.0)
@@ -41,12 +41,12 @@ macro_rules! bit_set {
 }
 
 bit_set! {
-    /// Behaviour of a command. `write` and `readonly` are not here: they derive from how the
-    /// command runs.
+    /// Command flags, as in `COMMAND INFO`. `write` and `readonly` are not included, because they
+    /// derive from the kind of handler.
     Flags: u32 {
-        /// Refused when memory is full.
+        /// Rejected when `maxmemory` is reached.
         DENYOOM = 0 => "denyoom";
-        /// An operator's command.
+        /// An administrative command.
         ADMIN = 1 => "admin";
         /// Publishes or subscribes.
         PUBSUB = 2 => "pubsub";
@@ -68,19 +68,19 @@ bit_set! {
         FAST = 10 => "fast";
         /// Allowed before authentication.
         NO_AUTH = 11 => "no_auth";
-        /// A read-only script may contain writes by this one.
+        /// May produce replication traffic although it is not a write command.
         MAY_REPLICATE = 12 => "may_replicate";
-        /// It may do without the keys that it can have.
+        /// Its key arguments are optional.
         NO_MANDATORY_KEYS = 17 => "no_mandatory_keys";
-        /// Refused while another data set is loaded beside the one that is served.
+        /// Rejected while a new data set loads in the background.
         NO_ASYNC_LOADING = 18 => "no_async_loading";
         /// Not allowed in a transaction.
         NO_MULTI = 13 => "no_multi";
         /// Key positions depend on arguments.
         MOVABLE_KEYS = 14 => "movablekeys";
-        /// Allowed while a script is too slow.
+        /// Allowed while a script has exceeded the busy threshold.
         ALLOW_BUSY = 15 => "allow_busy";
-        /// Only entries may contain it; unknown to clients.
+        /// Valid only in log entries. Clients see it as an unknown command.
         INTERNAL = 16 => "internal";
     }
 }
@@ -133,7 +133,7 @@ bit_set! {
     }
 }
 
-/// What a command is about, as `COMMAND DOCS` names it.
+/// The command group in `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     /// Keys of any type.
@@ -193,7 +193,7 @@ impl Group {
         }
     }
 
-    /// The ACL category that membership in the group brings.
+    /// Returns the ACL category that the group implies.
     pub const fn category(self) -> Categories {
         match self {
             Self::Generic => Categories::KEYSPACE,
@@ -209,7 +209,7 @@ impl Group {
             Self::Transactions => Categories::TRANSACTION,
             Self::Scripting => Categories::SCRIPTING,
             Self::Connection => Categories::CONNECTION,
-            // Messages have a flag, which HELP does not.
+            // `@pubsub` comes from the `PUBSUB` flag, which `HELP` subcommands lack.
             Self::Server | Self::Cluster | Self::PubSub => Categories::NONE,
         }
     }

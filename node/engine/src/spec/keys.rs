@@ -1,4 +1,4 @@
-//! Where the keys of a command are, and what it does with them.
+//! Key specifications: where a command's keys are and how it accesses them.
 //!
 //! Source: <https://redis.io/docs/latest/develop/reference/key-specs/>.
 
@@ -11,35 +11,35 @@ use super::argument::{Arg, ArgKind};
 pub struct KeyAccess(u16);
 
 impl KeyAccess {
-    /// Nothing said: read-only for a reading command, read and updated for a writing one.
+    /// The default: `READ` for a read command, `UPDATE` for a write command.
     pub const UNSTATED: KeyAccess = KeyAccess(0);
     /// Only read, and its value is returned or used.
     pub const READ: KeyAccess = KeyAccess(1 | 16);
-    /// Only read, and only its meta data is used.
+    /// Only read, and only its metadata is used.
     pub const PEEK: KeyAccess = KeyAccess(1);
     /// Read and updated.
     pub const UPDATE: KeyAccess = KeyAccess(2 | 16 | 32);
-    /// Updated in a way that does not depend on what it held.
+    /// Updated without returning or using its value.
     pub const MODIFY: KeyAccess = KeyAccess(2 | 32);
-    /// Extended.
+    /// Elements are added.
     pub const INSERT: KeyAccess = KeyAccess(2 | 64);
-    /// Parts of it are deleted.
+    /// Elements are deleted.
     pub const DELETE_PART: KeyAccess = KeyAccess(2 | 128);
-    /// Parts of it are returned and deleted.
+    /// Elements are returned and deleted.
     pub const TAKE: KeyAccess = KeyAccess(2 | 16 | 128);
-    /// Overwritten whatever it held.
+    /// Overwritten regardless of its value.
     pub const OVERWRITE: KeyAccess = KeyAccess(4 | 32);
-    /// Written where there was nothing.
+    /// Created if it does not exist.
     pub const CREATE: KeyAccess = KeyAccess(4 | 64);
-    /// Overwritten, and what it held is returned.
+    /// Overwritten, and the old value is returned.
     pub const EXCHANGE: KeyAccess = KeyAccess(2 | 16 | 32);
     /// Removed.
     pub const REMOVE: KeyAccess = KeyAccess(8 | 128);
 
-    /// Not a key of the data, but placed in the cluster like one: the channel of a shard.
+    /// Not a key, but routed by slot like one: a shard channel.
     pub const NOT_KEY: KeyAccess = KeyAccess(256);
 
-    /// Whether what is in the key is returned or used.
+    /// Returns whether the value is returned or used.
     pub const fn reads(self) -> bool {
         self.0 & 16 != 0
     }
@@ -56,13 +56,13 @@ impl KeyAccess {
         (0..NAMES.len()).filter(move |bit| self.0 & (1 << bit) != 0).map(|bit| NAMES[bit])
     }
 
-    /// Whether the key may have more in it afterwards than before.
+    /// Returns whether the access can make the value grow.
     pub const fn may_add(self) -> bool {
         const READ_REMOVED_OR_SHRUNK: u16 = 1 | 8 | 128;
         self.0 & READ_REMOVED_OR_SHRUNK == 0
     }
 
-    /// What an unstated access means for a command that writes or does not.
+    /// Resolves [`KeyAccess::DEFAULT`] for a write or read command.
     #[must_use]
     pub const fn or_default(self, writes: bool) -> KeyAccess {
         match (self.0, writes) {
@@ -73,19 +73,18 @@ impl KeyAccess {
     }
 }
 
-/// Where the first key of a specification is.
+/// How to find the first key of a specification (`begin_search` in Redis).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
-    /// At this word; the command's name is word 0.
+    /// At this argument. The command name is argument 0.
     Index(usize),
-    /// At this word, unless that is empty: then the keys are elsewhere. `COMMAND INFO` calls it an
-    /// index.
+    /// At this argument, unless it is empty. Reported as `index` by `COMMAND INFO`.
     Selected(usize),
-    /// Behind an option; `COMMAND INFO` calls it a keyword.
+    /// After an option. Reported as `keyword` by `COMMAND INFO`.
     Keyword(OptionWords),
-    /// Behind an option, wherever it stands; `COMMAND INFO` calls that unknown.
+    /// After an option. Reported as `unknown` by `COMMAND INFO`.
     Option(OptionWords),
-    /// Nowhere that the request tells: the names derive from the data.
+    /// The key names depend on stored data.
     Unknown,
 }
 
@@ -93,13 +92,13 @@ pub enum Begin {
 /// arguments of other options are skipped, whatever they spell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionWords {
-    /// The option.
+    /// The option's keyword.
     pub word: &'static str,
-    /// The first word that can be an option.
+    /// Index of the first argument that can be an option.
     pub from: usize,
-    /// The first word that can be this option, as `COMMAND INFO` reports it.
+    /// Index of the first argument that can be this option, as `COMMAND INFO` reports it.
     pub earliest: usize,
-    /// The other options that take words, and how many.
+    /// The other options that take values, and how many each takes.
     pub others: &'static [(&'static str, usize)],
 }
 
@@ -113,7 +112,8 @@ impl OptionWords {
         OptionWords { word, from, earliest: from, others }
     }
 
-    /// The word behind the option. The last occurrence counts, unless the option `ends` the options.
+    /// Returns the index after the option. The last occurrence wins, unless the option `ends` the
+    /// option list.
     fn find<'a>(
         &self,
         words: usize,
@@ -138,11 +138,12 @@ impl OptionWords {
     }
 }
 
-/// How to find the other keys of a specification.
+/// How to find the remaining keys of a specification (`find_keys` in Redis).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Find {
-    /// Every `step`-th word up to `last`, relative to the first key; negative `last` counts from
-    /// the end (-1 is the last word). With `limit` 2, only the first half of the rest.
+    /// Every `step`th argument up to `last`, relative to the first key. A negative `last` counts
+    /// from the end (-1 is the last argument). With `limit` 2, only the first half of the remaining
+    /// arguments.
     Range {
         /// Relative index of the last key.
         last: i32,
@@ -151,7 +152,8 @@ pub enum Find {
         /// Zero, or the divisor of how much of the rest is searched.
         limit: usize,
     },
-    /// The word at `begin` counts the keys; the first is `first` words behind it.
+    /// The argument at `begin` is the number of keys, and the first key is `first` arguments after
+    /// it.
     Count {
         /// Distance of the first key from the count.
         first: usize,
@@ -163,16 +165,14 @@ pub enum Find {
 /// One key specification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
-    /// Where it begins.
     pub begin: Begin,
-    /// How it goes on.
     pub find: Find,
     /// What the command does with these keys.
     pub access: KeyAccess,
 }
 
 impl KeySpec {
-    /// One key at a fixed word.
+    /// One key at a fixed index.
     pub const fn single(index: usize) -> KeySpec {
         KeySpec {
             begin: Begin::Index(index),
@@ -181,7 +181,7 @@ impl KeySpec {
         }
     }
 
-    /// A count at a fixed word, then as many keys.
+    /// A `numkeys` argument at a fixed index, followed by the keys.
     pub const fn counted(index: usize) -> KeySpec {
         KeySpec {
             begin: Begin::Index(index),
@@ -190,7 +190,7 @@ impl KeySpec {
         }
     }
 
-    /// One key behind an option.
+    /// One key after an option.
     pub const fn behind(option: OptionWords) -> KeySpec {
         KeySpec {
             begin: Begin::Keyword(option),
@@ -199,12 +199,12 @@ impl KeySpec {
         }
     }
 
-    /// One key at a fixed word, unless that is empty.
+    /// One key at a fixed index, unless that argument is empty.
     pub const fn selected(index: usize) -> KeySpec {
         KeySpec { begin: Begin::Selected(index), ..KeySpec::single(index) }
     }
 
-    /// All words behind an option.
+    /// All arguments after an option.
     pub const fn all_behind(option: OptionWords) -> KeySpec {
         let find = Find::Range { last: -1, step: 1, limit: 0 };
         KeySpec { begin: Begin::Keyword(option), find, access: KeyAccess::UNSTATED }
@@ -222,11 +222,11 @@ impl KeySpec {
         self
     }
 
-    /// Appends the word indexes of this specification's keys in a request. A request that does not
-    /// fit the specification (a count that is no number, or larger than the request) is an error.
+    /// Appends the argument indexes of this specification's keys to `found`. `word` returns the
+    /// argument at an index.
     ///
     /// # Errors
-    /// [`KeysError`], which `COMMAND GETKEYS` turns into Redis's text.
+    /// Returns [`KeysError`] if `numkeys` is not a valid count or exceeds the request.
     pub fn find_in<'a>(
         &self,
         words: usize,
@@ -277,7 +277,7 @@ impl KeySpec {
     }
 }
 
-/// The word indexes of the keys of one specification.
+/// Iterates over the argument indexes of one specification's keys.
 pub(crate) struct KeyWords {
     next: usize,
     end: usize,
@@ -309,8 +309,8 @@ pub(super) const fn derive(args: &[Arg]) -> [Option<KeySpec>; 3] {
     derive_from(args, 1)
 }
 
-/// Derives the key specifications of arguments that begin at word `position`: keys at fixed
-/// places, a repeated key or block up to the end, and keys behind a count.
+/// Derives key specifications for arguments that start at index `position`. Handles keys at fixed
+/// positions, a repeated key or block up to the end, and keys after a count.
 pub(super) const fn derive_from(args: &[Arg], mut position: usize) -> [Option<KeySpec>; 3] {
     let mut specs = [None; 3];
     let mut next = 0;

@@ -1,8 +1,8 @@
-//! How a command is declared, and all that derives from the declaration.
+//! Command declarations and the metadata derived from them.
 //!
-//! A [`Spec`] names the arguments in order. Arity, key positions, ACL categories, `COMMAND`,
-//! `COMMAND DOCS`, slot routing and the documentation are computed from it; nothing is said twice.
-//! Most of it is computed by the compiler, because specs are constants.
+//! A [`Spec`] lists a command's arguments in order. Arity, key positions, ACL categories,
+//! `COMMAND`, `COMMAND DOCS`, slot routing and the manual are all derived from it, mostly at
+//! compile time.
 
 mod argument;
 mod channels;
@@ -21,36 +21,34 @@ use crate::growth::Growth;
 /// The declaration of a command or subcommand.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Lower-case name; for a subcommand its own word (`get` of `config|get`).
+    /// Lowercase name. For a subcommand, only its own part (`get` in `config|get`).
     pub name: &'static str,
-    /// What the command is about.
     pub group: Group,
     /// The Redis (or Valkey) release that introduced it.
     pub since: &'static str,
-    /// One sentence, in our own words.
+    /// A one-sentence description.
     pub summary: &'static str,
-    /// How its cost grows, in Redis's notation.
+    /// Time complexity, as Redis documents it.
     pub complexity: &'static str,
     /// Its arguments in order, without the name.
     pub args: &'static [Arg],
-    /// Its behaviour.
     pub flags: Flags,
     /// ACL categories beyond those that derive from group and flags.
     pub categories: Categories,
     /// Where its keys are; derived from `args` unless given by [`Spec::keys`].
     pub key_specs: KeySpecs,
-    /// Which of its words name channels.
+    /// Which arguments are Pub/Sub channels.
     pub channels: Channels,
-    /// Number of words including the name; negative if that is a minimum.
+    /// Number of arguments including the name; negative if that is a minimum.
     pub arity: i32,
-    /// What clients of a cluster and proxies may want to know, in Redis's words.
+    /// Command tips for cluster clients and proxies.
     ///
     /// Source: <https://redis.io/docs/latest/develop/reference/command-tips/>.
     pub tips: &'static [&'static str],
-    /// The revision of the engine that brought a writing command, if it has to be asked for: replicas that
-    /// do not know a command stop. See [`crate::VERSION`].
+    /// The engine version that introduced this write command, or 0. It must not be proposed
+    /// earlier, because a replica stops on an unknown command. See [`crate::version`].
     pub revision: u32,
-    /// What a user of Redis would notice, in a sentence; empty if nothing.
+    /// One sentence on how the command differs from Redis, or empty.
     pub differs: &'static str,
     /// How much memory a write can allocate.
     pub growth: Growth,
@@ -95,7 +93,7 @@ impl Spec {
         self
     }
 
-    /// Declares the arguments of a subcommand, whose words count from the container's name.
+    /// Declares the arguments of a subcommand. Positions count from the container's name.
     #[must_use]
     pub const fn sub_args(mut self, args: &'static [Arg]) -> Spec {
         self.args = args;
@@ -118,21 +116,19 @@ impl Spec {
         self
     }
 
-    /// Declares which words name channels.
+    /// Declares which arguments are channels.
     #[must_use]
     pub const fn channels(mut self, channels: Channels) -> Spec {
         self.channels = channels;
         self
     }
 
-    /// Declares the behaviour.
     #[must_use]
     pub const fn flags(mut self, flags: Flags) -> Spec {
         self.flags = flags;
         self
     }
 
-    /// Declares how the cost grows.
     #[must_use]
     pub const fn complexity(mut self, complexity: &'static str) -> Spec {
         self.complexity = complexity;
@@ -146,7 +142,7 @@ impl Spec {
         self
     }
 
-    /// Gives tips for clients of a cluster and for proxies.
+    /// Sets the command tips for cluster clients and proxies.
     #[must_use]
     pub const fn tips(mut self, tips: &'static [&'static str]) -> Spec {
         self.tips = tips;
@@ -160,21 +156,21 @@ impl Spec {
         self
     }
 
-    /// Says which revision brought it.
+    /// Declares the engine version that introduced the command.
     #[must_use]
     pub const fn revision(mut self, revision: u32) -> Spec {
         self.revision = revision;
         self
     }
 
-    /// Says what a user of Redis would notice.
+    /// Documents a difference from Redis.
     #[must_use]
     pub const fn differs(mut self, differs: &'static str) -> Spec {
         self.differs = differs;
         self
     }
 
-    /// Whether a request of `words` words, the name included, can be this command.
+    /// Returns whether `arg_count` arguments, including the name, satisfy the arity.
     #[inline]
     pub const fn accepts(&self, words: usize) -> bool {
         if self.arity >= 0 {

@@ -1,12 +1,12 @@
-//! The forms a list, set or hash can have, by the names that `OBJECT ENCODING` gives them.
+//! The encodings of lists, sets and hashes, as `OBJECT ENCODING` names them.
 
-/// The form of a collection. It is part of the replicated state, because clients and scripts can
-/// see it: a snapshot records it, and whoever rebuilds the collection restores it.
+/// The encoding of a collection. Clients and scripts can observe it, so it is replicated state and
+/// snapshots preserve it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     /// A short list, set or hash in one buffer.
     Listpack,
-    /// A short hash of which fields can expire, in one buffer.
+    /// A small hash with field TTLs, in one buffer.
     TimedListpack,
     /// A long list.
     Quicklist,
@@ -17,7 +17,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// The name in Redis 7.2, and for hashes of which fields expire in Redis 7.4.
+    /// Returns the name used by Redis 7.2 (7.4 for `listpackex`).
     pub const fn name(self) -> &'static str {
         match self {
             Self::Listpack => "listpack",

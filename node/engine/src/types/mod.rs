@@ -1,4 +1,5 @@
-//! The data structures behind the types. They know no RESP, no keys and no expiry.
+//! The data structures behind the Redis types. They are independent of RESP, key names and key
+//! expiration.
 
 mod encoding;
 pub mod geohash;

@@ -1,14 +1,15 @@
-//! The entries of a table, or the members of a sorted set, by number: packed into chunks of 32.
+//! An array of variable-length records, packed into chunks of 32. It stores the entries of a table
+//! or the members of a sorted set.
 //!
 //! ```text
 //! chunk   end of record 0 │ … │ end of record 31 │ record 0 │ record 1 │ …
 //! ```
 //!
-//! A chunk is one buffer, so that an entry has no allocation of its own, and finding one by its
-//! number costs two cache misses. A record longer than [`PACKED_MAX`] would make its neighbours
-//! expensive to move; it stands in an allocation of its own, and its number there in the chunk.
+//! A chunk is one buffer, so records need no allocation of their own and a lookup by index costs
+//! two cache misses. A record longer than [`PACKED_MAX`] would make its neighbors expensive to
+//! move, so it is allocated separately and the chunk stores its number.
 //!
-//! A copy shares nearly everything with the original until one of them changes ([`Segments`]).
+//! Clones are copy-on-write ([`Segments`]).
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -22,24 +23,23 @@ use crate::keyspace::prefetch;
 
 /// Records per chunk.
 const CHUNK_RECORDS: usize = 32;
-/// How many bytes of a chunk say where its records end.
+/// Size of a chunk's header of end offsets.
 const ENDS_BYTES: usize = 2 * CHUNK_RECORDS;
-/// The longest record, in bytes, that stands in a chunk itself.
+/// Maximum size in bytes of a record stored inline.
 const PACKED_MAX: usize = 256;
-/// Set in the end of a record that stands elsewhere. No end is as large: 64 + 32 * 256 bytes.
+/// Flag in the end offset of an external record. Offsets never reach it: 64 + 32 * 256 bytes.
 const ELSEWHERE: u16 = 1 << 15;
 
-/// Records by number.
+/// Variable-length byte records, addressed by index.
 #[derive(Clone, Debug, Default)]
 pub(in crate::types) struct Records {
     chunks: Segments<Chunk>,
-    /// Most have none.
+    /// Separately allocated records. Usually absent.
     long: Option<Box<Long>>,
     len: usize,
 }
 
 impl Records {
-    /// How many records there are.
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -55,17 +55,17 @@ impl Records {
         }
     }
 
-    /// The first bytes of record `at`, to be changed.
+    /// Returns the first `LEN` bytes of record `at` for modification.
     pub fn start_mut<const LEN: usize>(&mut self, at: usize) -> &mut [u8; LEN] {
         let number = at / CHUNK_RECORDS;
         let record = match self.chunks.get(number).get(at % CHUNK_RECORDS) {
             Place::Here(range) => &mut self.chunks.get_mut(number).bytes[range],
             Place::Elsewhere(number) => self.long_mut().get_mut(number),
         };
-        record.first_chunk_mut().expect("the caller knows what is in there")
+        record.first_chunk_mut().expect("the record has at least LEN bytes")
     }
 
-    /// Appends a record of `size` bytes, which `write` appends to what it is given.
+    /// Appends a record. `write` must append exactly `size` bytes to the buffer it receives.
     #[inline]
     pub fn push(&mut self, size: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let (number, place) = (self.len / CHUNK_RECORDS, self.len % CHUNK_RECORDS);
@@ -88,18 +88,17 @@ impl Records {
         }
     }
 
-    /// Leaves the place of record `at` without bytes, until [`Records::fill`] puts another one there.
+    /// Empties record `at` until [`Records::fill`] replaces it.
     pub fn vacate(&mut self, at: usize) {
         drop(self.take(at));
     }
 
-    /// Puts a record into a place without bytes.
+    /// Stores a record at a vacated index.
     pub fn fill(&mut self, at: usize, record: Vec<u8>) {
         self.store(at, Loose::of(record));
     }
 
-    /// Begins a chunk. It will be about as long as the one before, which is full now and gives up
-    /// what it has to spare.
+    /// Shrinks the full last chunk and starts a new one with the same capacity.
     fn begin_chunk(&mut self) {
         let mut capacity = ENDS_BYTES;
         if let Some(last) = self.chunks.len().checked_sub(1) {
@@ -144,25 +143,25 @@ impl Records {
         }
     }
 
-    /// Asks for the list of the chunks' segments.
+    /// Prefetches the segment list.
     #[inline]
     pub fn prefetch(&self) {
         self.chunks.prefetch();
     }
 
-    /// Asks for the header of the segment that record `at` is in, or would be.
+    /// Prefetches the pointer to the segment of record `at`.
     #[inline]
     pub fn prefetch_segment(&self, at: usize) {
         self.chunks.prefetch_segment(at / CHUNK_RECORDS);
     }
 
-    /// Asks for the header of the record's chunk.
+    /// Prefetches the header of the record's chunk.
     #[inline]
     pub fn prefetch_chunk(&self, at: usize) {
         self.chunks.prefetch_item(at / CHUNK_RECORDS);
     }
 
-    /// Asks for the record, or for the place behind the last one.
+    /// Prefetches record `at`, or the place where it would be appended.
     #[inline]
     pub fn prefetch_record(&self, at: usize) {
         let (number, place) = (at / CHUNK_RECORDS, at % CHUNK_RECORDS);
@@ -171,7 +170,7 @@ impl Records {
         }
         let bytes = &self.chunks.get(number).bytes;
         prefetch(bytes.as_ptr());
-        // Where exactly it stands is known only when the first line has come.
+        // The exact offset is in the first cache line, which has not arrived yet, so estimate it.
         let last = if at < self.len { CHUNK_RECORDS } else { place.max(1) };
         let about = ENDS_BYTES + bytes.len().saturating_sub(ENDS_BYTES) * place / last;
         prefetch(bytes.as_ptr().wrapping_add(about));
@@ -182,20 +181,19 @@ impl Records {
         (0..self.len).map(|at| self.get(at))
     }
 
-    /// How many bytes of memory the records take.
+    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let chunks = self.chunks.iter().map(|chunk| chunk.bytes.capacity()).sum::<usize>();
         let long = self.long.as_ref().map_or(0, |long| size_of::<Long>() + long.heap_bytes());
         self.chunks.heap_bytes() + chunks + long
     }
 
-    /// How many allocations the records take; one more for every 64 KiB of a very long one.
+    /// Estimates the number of allocations, counting one more per 64 KiB of a long record.
     pub fn pieces(&self) -> usize {
         self.chunks.len() + self.long.as_ref().map_or(0, |long| long.pieces())
     }
 
-    /// Takes a record out, and leaves its place in the chunk without bytes until something is
-    /// stored there.
+    /// Removes a record and leaves its index vacant.
     fn take(&mut self, at: usize) -> Loose {
         let (chunk, place) = (self.chunks.get_mut(at / CHUNK_RECORDS), at % CHUNK_RECORDS);
         match chunk.get(place) {
@@ -216,7 +214,7 @@ impl Records {
         }
     }
 
-    /// Stores a record at a place without bytes.
+    /// Stores a record at a vacant index.
     fn store(&mut self, at: usize, record: Loose) {
         let (number, place) = (at / CHUNK_RECORDS, at % CHUNK_RECORDS);
         match record {
@@ -234,7 +232,7 @@ impl Records {
     }
 
     fn long(&self) -> &Long {
-        self.long.as_ref().expect("a chunk says that there is one")
+        self.long.as_ref().expect("an external record exists")
     }
 
     fn long_mut(&mut self) -> &mut Long {
@@ -242,11 +240,11 @@ impl Records {
     }
 }
 
-/// A record without a place.
+/// A record that is not stored in a chunk at the moment.
 enum Loose {
-    /// One for a chunk.
+    /// Short enough to be stored inline.
     Packed(Vec<u8>),
-    /// One with an allocation of its own.
+    /// Separately allocated.
     Long(Arc<[u8]>),
 }
 
@@ -266,7 +264,7 @@ struct Chunk {
 enum Place {
     /// In the chunk.
     Here(Range<usize>),
-    /// Among the long ones, under this number.
+    /// In `LongRecords`, under this number.
     Elsewhere(u32),
 }
 
@@ -301,13 +299,13 @@ impl Chunk {
         Place::Elsewhere(u32::from_le_bytes(number))
     }
 
-    /// Makes a place `size` bytes long, and returns it. It counts as a record of the chunk itself.
+    /// Resizes a record to `size` inline bytes and returns them.
     fn resize(&mut self, place: usize, size: usize) -> &mut [u8] {
         let range = self.range(place);
         self.set_end(place, (range.start + size) as u16);
         let change = (size as u16).wrapping_sub(range.len() as u16);
         if change != 0 {
-            // The ends of places that are not in use change too; they are written before use.
+            // The end offsets of unused records change too, but they are rewritten before use.
             for end in self.bytes[2 * place + 2..ENDS_BYTES].chunks_exact_mut(2) {
                 let moved = u16::from_le_bytes([end[0], end[1]]).wrapping_add(change);
                 end.copy_from_slice(&moved.to_le_bytes());
@@ -317,7 +315,7 @@ impl Chunk {
     }
 }
 
-/// Records with an allocation of their own, by number.
+/// Separately allocated records, with a free list of numbers.
 #[derive(Clone, Debug, Default)]
 struct Long {
     records: Segments<Option<Arc<[u8]>>>,
@@ -335,7 +333,7 @@ impl Long {
         if !record.is_unique() {
             *record = Arc::from(&**record);
         }
-        Arc::get_mut(record).expect("nobody else has this copy")
+        Arc::get_mut(record).expect("the record was just made unique")
     }
 
     fn add(&mut self, record: Arc<[u8]>) -> u32 {
@@ -357,7 +355,7 @@ impl Long {
         self.free.len() == self.records.len()
     }
 
-    /// Looks at a few records only: if there are many, their number is enough.
+    /// Examines only the first records. With more, their count alone is large enough.
     fn pieces(&self) -> usize {
         let looked_at = self.records.iter().flatten().take(1024);
         self.records.len() + looked_at.map(|record| record.len() >> 16).sum::<usize>()

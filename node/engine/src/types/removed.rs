@@ -1,13 +1,13 @@
-//! What was taken out of a collection that goes on without it.
+//! Elements removed from a collection, for lazy freeing.
 
 use core::fmt::Debug;
 
-/// Parts of a collection that are no longer in it. Dropping many takes as long as a slow command
-/// does, so whoever gets them hands them to [`WriteCx::discard`](crate::WriteCx::discard).
+/// Elements removed from a collection. Dropping many is as slow as a slow command, so callers pass
+/// them to [`WriteCx::discard`](crate::WriteCx::discard).
 pub trait Removed: Debug + Send + 'static {
-    /// How many allocations they consist of, about.
+    /// Estimates the number of allocations to free.
     fn pieces(&self) -> usize;
 }
 
-/// Bytes that take about as long to free as another piece: returning pages has its price too.
+/// Freeing this many bytes costs about as much as one more allocation, because pages are released.
 pub(crate) const PIECE_BYTES: usize = 1 << 16;

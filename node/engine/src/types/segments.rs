@@ -1,14 +1,14 @@
-//! A vector that never moves more than a little of itself, and shares what it can with its copies.
+//! A segmented vector with bounded growth pauses and copy-on-write clones.
 //!
 //! ```text
-//! full   → 64 items │ → 64 items │ …      each shared until one side changes it
+//! full   → 64 items │ → 64 items │ …      each is copy-on-write
 //! tail   up to 64 items
 //! ```
 //!
-//! `Vec` doubles: the push that finds it full copies everything, and needs three times the memory
-//! meanwhile. Here only the tail grows like a vector, and beyond it nothing moves but the list of
-//! segments. A copy takes the tail and that list; whoever changes a full segment then copies this one
-//! first. So a snapshot can hold on to a big collection that goes on changing.
+//! A `Vec` grows by doubling, so one push can copy everything and briefly need three times the
+//! memory. Here only the tail grows that way, and otherwise only the list of segments moves. A
+//! clone copies the tail and that list, and a full segment is copied when it is first modified.
+//! This lets a snapshot keep a large collection that continues to change.
 
 use alloc::vec::Vec;
 
@@ -16,14 +16,14 @@ use triomphe::Arc;
 
 use crate::keyspace::prefetch;
 
-/// Items of a segment.
+/// Items per segment.
 const SEGMENT: usize = 64;
 
-/// Items by number, added and removed at the end.
+/// A vector that supports indexing, `push` and `pop`.
 #[derive(Clone, Debug)]
 pub(super) struct Segments<T> {
     full: Vec<Arc<[T; SEGMENT]>>,
-    /// What is behind them: never empty, unless everything is.
+    /// The last items. Empty only if the whole vector is.
     tail: Vec<T>,
 }
 
@@ -34,13 +34,11 @@ impl<T> Default for Segments<T> {
 }
 
 impl<T: Clone> Segments<T> {
-    /// How many items there are.
     #[inline]
     pub fn len(&self) -> usize {
         self.full.len() * SEGMENT + self.tail.len()
     }
 
-    /// Item number `at`.
     #[inline]
     pub fn get(&self, at: usize) -> &T {
         match self.full.get(at / SEGMENT) {
@@ -49,7 +47,6 @@ impl<T: Clone> Segments<T> {
         }
     }
 
-    /// Item number `at`, to be changed.
     #[inline]
     pub fn get_mut(&mut self, at: usize) -> &mut T {
         let tail = self.full.len() * SEGMENT;
@@ -65,7 +62,7 @@ impl<T: Clone> Segments<T> {
         if len == SEGMENT {
             let tail = core::mem::replace(&mut self.tail, Vec::with_capacity(SEGMENT));
             let segment = <[T; SEGMENT]>::try_from(tail).ok();
-            self.full.push(Arc::new(segment.expect("so many items are in it")));
+            self.full.push(Arc::new(segment.expect("the tail is exactly one segment long")));
         } else if len == self.tail.capacity() {
             let more = if len == 0 { 1 } else { len / 2 + 4 };
             self.tail.reserve_exact(more.min(SEGMENT - len));
@@ -88,19 +85,19 @@ impl<T: Clone> Segments<T> {
         item
     }
 
-    /// Asks for the list of segments.
+    /// Prefetches the segment list.
     #[inline]
     pub fn prefetch(&self) {
         prefetch(self.full.as_ptr());
     }
 
-    /// Asks for the place in that list where the segment of item `at` stands.
+    /// Prefetches the pointer to the segment of item `at`.
     #[inline]
     pub fn prefetch_segment(&self, at: usize) {
         prefetch(self.full.as_ptr().wrapping_add(at / SEGMENT));
     }
 
-    /// Asks for item `at`, or for the place where it would be.
+    /// Prefetches item `at`, or the place where it would be.
     #[inline]
     pub fn prefetch_item(&self, at: usize) {
         let items = match self.full.get(at / SEGMENT) {
@@ -115,7 +112,7 @@ impl<T: Clone> Segments<T> {
         self.full.iter().flat_map(|segment| segment.iter()).chain(&self.tail)
     }
 
-    /// How many bytes of memory the items take, without their insides.
+    /// Returns the heap memory used, excluding what the items own.
     pub fn heap_bytes(&self) -> usize {
         let full = self.full.len() * (size_of::<[T; SEGMENT]>() + size_of::<usize>());
         self.full.capacity() * size_of::<usize>() + full + self.tail.capacity() * size_of::<T>()
@@ -148,7 +145,7 @@ mod tests {
             assert_eq!(segments.pop(), Some(if n == SEGMENT { 9 } else { n }));
         }
         assert_eq!((segments.pop(), segments.len()), (None, 0));
-        assert!(segments.heap_bytes() < 1024, "memory is given back");
+        assert!(segments.heap_bytes() < 1024, "memory is released");
     }
 
     #[test]

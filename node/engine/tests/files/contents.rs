@@ -1,4 +1,4 @@
-//! Random contents for a server, and what it says of them.
+//! Fills a server with random data and reads it back for comparison.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use quoris_engine::Rng;
 
 use crate::support::reply::{Reply, quote};
 
-/// Something that answers commands.
+/// Sends a command and returns its reply.
 pub type Ask<'a> = &'a mut dyn FnMut(&[&[u8]]) -> Reply;
 
-/// Later than any time at which this runs, in milliseconds.
+/// An expiration time far in the future, in Unix milliseconds.
 const FAR_MS: u64 = 9_000_000_000_000;
-/// How many elements collections have, about: some are short in every setting and some in none.
+/// Upper bounds on collection sizes, chosen to fall on both sides of the encoding thresholds.
 const SIZES: [usize; 6] = [1, 2, 9, 70, 200, 700];
 
-/// A text of any kind: integers of every width, short, long, repetitive and random ones.
+/// Generates a random string: an integer of any width, or short, long, repetitive or binary data.
 fn text(rng: &mut Rng) -> Vec<u8> {
     let integer = |rng: &mut Rng| rng.next_u64() as i64 >> rng.below(64);
     let random = |rng: &mut Rng, len: usize| (0..len).map(|_| rng.next_u64() as u8).collect();
@@ -41,7 +41,7 @@ fn tell(ask: Ask<'_>, words: &[&[u8]]) {
     assert!(!matches!(reply, Reply::Error(_)), "{}: {reply:?}", shown.join(" "));
 }
 
-/// Fills two databases. Fields of hashes expire only if that is known.
+/// Fills two databases. Hash fields get a TTL only with `fields_expire`.
 pub fn fill(rng: &mut Rng, fields_expire: bool, ask: Ask<'_>) {
     for db in [b"0", b"3"] {
         tell(ask, &[b"SELECT", db]);
@@ -110,12 +110,12 @@ fn stream(key: &[u8], n: usize, one: &[u8], other: &[u8], rng: &mut Rng, ask: As
     }
 }
 
-/// Everything that commands tell of both databases, by database and key.
+/// Returns the type, expiration time and contents of every key in both databases.
 pub fn describe(fields_expire: bool, ask: Ask<'_>) -> BTreeMap<String, Vec<String>> {
     let mut found = BTreeMap::new();
     for db in ["0", "3"] {
         tell(ask, &[b"SELECT", db.as_bytes()]);
-        let Reply::Array(keys) = ask(&[b"KEYS", b"*"]) else { panic!("KEYS answers an array") };
+        let Reply::Array(keys) = ask(&[b"KEYS", b"*"]) else { panic!("KEYS returns an array") };
         for key in keys {
             let Reply::Bulk(key) = key else { panic!("a key is a string") };
             let answers = questions(&key, fields_expire, ask);
@@ -127,7 +127,7 @@ pub fn describe(fields_expire: bool, ask: Ask<'_>) -> BTreeMap<String, Vec<Strin
 }
 
 fn questions(key: &[u8], fields_expire: bool, ask: Ask<'_>) -> Vec<String> {
-    let Reply::Simple(kind) = ask(&[b"TYPE", key]) else { panic!("TYPE answers a word") };
+    let Reply::Simple(kind) = ask(&[b"TYPE", key]) else { panic!("TYPE returns a simple string") };
     let expiry = ask(&[b"PEXPIRETIME", key]);
     let replies = match &*kind {
         "string" => vec![ask(&[b"GET", key])],

@@ -1,9 +1,8 @@
-//! RDB files that go both ways between the engine and real servers: redis-server 7.0.15 and 8.8,
-//! and valkey-server 9.1.
+//! RDB interoperability with redis-server 7.0.15 and 8.8 and valkey-server 9.1, in both directions.
 //!
-//! Random contents of every type are written by each server with several settings, so that every
-//! encoding of the version appears; the engine takes the file in, and each server that can loads what
-//! the engine writes of it. Afterwards all tell the same of every key.
+//! Each server writes random data of every type under several settings, so that all of its
+//! encodings appear. The engine loads the file, and each compatible server then loads the engine's
+//! snapshot. All must report the same contents for every key.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -18,7 +17,7 @@ use quoris_engine::{Engine, RdbError, Rng, Seeds};
 use support::server::{Make, Server};
 use support::session::Session;
 
-/// Settings under which no collection is short, some are, and nearly all are.
+/// Settings under which no, some, or nearly all collections use a compact encoding.
 const SETTINGS: [&[&str]; 3] = [
     &[
         "--hash-max-listpack-entries",
@@ -78,7 +77,7 @@ fn exchange(make: Make, fields_expire: bool) {
         session.engine = load(&server.save()).expect("a file of a real server");
         drop(server);
         let found = describe(fields_expire, &mut |words| session.words(words));
-        assert_same(&format!("taken in from {make:?}, settings {nth}"), &expected, &found);
+        assert_same(&format!("loaded from {make:?}, settings {nth}"), &expected, &found);
         let file = session.engine.snapshot();
         for reader in Make::ALL {
             if fields_expire && reader != make {

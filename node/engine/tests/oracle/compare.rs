@@ -1,8 +1,8 @@
-//! When two replies to the same request say the same.
+//! Decides whether two replies to the same request are equivalent.
 //!
-//! Redis leaves some things open: the order of a set, the cursor of a scan, which member a random
-//! choice takes. Those replies are compared by what is promised. What takes members at random
-//! (`SPOP`) is brought to the same state afterwards.
+//! Redis leaves some things unspecified, such as the order of a set, scan cursors and random picks.
+//! Those replies are normalized to what is guaranteed. After `SPOP`, both sides are brought back to
+//! the same state.
 
 use std::collections::BTreeSet;
 
@@ -13,42 +13,42 @@ use super::streams;
 use crate::support::reply::Reply;
 use crate::support::server::Make;
 
-/// What of a reply is promised.
+/// How a reply is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum View {
-    /// All of it.
     Exact,
     /// The elements, in any order.
     Unordered,
-    /// That there is something: they may compress it. In the end each loads what the other has dumped.
+    /// Only that both are bulk strings, because Redis may compress. Payloads are cross-loaded at
+    /// the end.
     Dumped,
-    /// All that is inside, in any order.
+    /// The elements at every nesting level, in any order.
     Nested,
     /// Pairs of elements, in any order.
     Pairs,
-    /// How many elements, and where they are taken from.
+    /// The number of elements, and that they come from the collection.
     Random,
-    /// As [`View::Random`], and they are gone afterwards.
+    /// Like [`Comparison::Random`], and the elements are removed.
     Pop,
-    /// Everything that is found until the cursor is 0 again.
+    /// All elements returned by a full iteration.
     Scan,
-    /// How many elements.
+    /// Only the number of elements.
     Count,
-    /// A time, give or take what passes while the sequence runs.
+    /// A time, within the duration of the sequence.
     Clock,
-    /// For how long nobody has used a value: no longer than the sequence takes.
+    /// An idle time, within the duration of the sequence.
     Idle,
-    /// Whether a key expires later than before, as their clock sees it.
+    /// `EXPIRE … GT`, whose result depends on the real server's advancing clock.
     Later,
-    /// The name of an encoding, of which 7.2 knows more.
+    /// An encoding name, allowing for differences between versions.
     Encoding,
-    /// All but for how long entries have been pending.
+    /// Everything except the idle times of pending entries.
     Pending,
-    /// All but times, and what 7.2 adds.
+    /// Everything except times and version-specific fields.
     Described,
-    /// An id that their clock may have chosen.
+    /// A stream ID that may come from the real server's clock.
     Stamped,
-    /// All of it; and the consumer is there afterwards.
+    /// The exact reply. The command also creates the consumer.
     Met,
 }
 
@@ -65,7 +65,7 @@ fn view(request: &Request) -> View {
         "ttl" | "pttl" | "expiretime" | "pexpiretime" | "httl" | "hpttl" | "hexpiretime"
         | "hpexpiretime" => View::Clock,
         "expire" | "pexpire" if has("gt") => View::Later,
-        // By a pattern without an asterisk nothing is sorted.
+        // A `BY` pattern without `*` disables sorting.
         "sort" | "sort_ro"
             if request.windows(2).any(|two| is(&two[0], "by") && !two[1].contains(&b'*')) =>
         {
@@ -92,13 +92,13 @@ fn view(request: &Request) -> View {
     }
 }
 
-/// Whether a word is this one, in capitals or not.
+/// Case-insensitive comparison of an argument.
 pub fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
-/// Whether a script may make this request instead of the client. Not what has its own way to be compared,
-/// other scripts, or what differs between replicas, which a script cannot ask here.
+/// Returns whether the request may be sent through a script. Excludes requests that need special
+/// comparison, scripting commands, and `OBJECT`, whose replies differ between replicas.
 pub fn may_be_scripted(request: &Request) -> bool {
     let is_plain = matches!(view(request), View::Exact | View::Unordered | View::Pairs);
     let others =
@@ -106,7 +106,7 @@ pub fn may_be_scripted(request: &Request) -> bool {
     is_plain && !others.iter().any(|name| is(&request[0], name))
 }
 
-/// Whether the reply to a request decides what they are asked next.
+/// Returns whether the comparison sends follow-up requests to the real server.
 pub fn leads_on(make: Make, request: &Request) -> bool {
     match view(request) {
         View::Scan | View::Pop | View::Later => true,
@@ -115,7 +115,7 @@ pub fn leads_on(make: Make, request: &Request) -> bool {
     }
 }
 
-/// Sends a request to both, and returns both replies, reduced to what must be equal.
+/// Sends a request to both sides and returns the normalized replies.
 pub fn ask(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     let asked = unscripted(request);
     let view = view(&asked);
@@ -133,7 +133,7 @@ pub fn ask(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     if matches!((&ours, &theirs), (Reply::Error(_), _) | (_, Reply::Error(_))) {
         let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
         if pair.make == Make::Valkey9 && is_error(&ours) && is_error(&theirs) {
-            // Valkey has words of its own for many errors.
+            // Valkey words many errors differently.
             return (theirs.clone(), theirs);
         }
         return (quoted(ours), quoted(theirs));
@@ -183,7 +183,7 @@ pub fn ask(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     }
 }
 
-/// An error up to the first zero byte that it quotes, where C ends a text.
+/// Truncates an error at the first NUL, as C string handling does in Redis.
 fn quoted(reply: Reply) -> Reply {
     match reply {
         Reply::Error(text) => {
@@ -193,8 +193,8 @@ fn quoted(reply: Reply) -> Reply {
     }
 }
 
-/// Leaves out of a `HyperLogLog` the eight bytes that cache its count: here a count is a read, and
-/// writes nothing.
+/// Zeroes the eight bytes in which a `HyperLogLog` caches its count. `PFCOUNT` does not update them
+/// in Quoris.
 pub fn masked(mut reply: Reply) -> Reply {
     if let Reply::Bulk(bytes) = &mut reply
         && bytes.starts_with(b"HYLL")
@@ -205,8 +205,8 @@ pub fn masked(mut reply: Reply) -> Reply {
     reply
 }
 
-/// Every number of a reply in one spelling: Redis 7.0 shows scores with seventeen digits, 7.2 with as
-/// many as they need.
+/// Normalizes the formatting of all numbers. Redis 7.0 prints scores with 17 digits, and 7.2 with
+/// as few as needed.
 pub fn scored(reply: Reply) -> Reply {
     let number = |text: &[u8]| -> Option<f64> { std::str::from_utf8(text).ok()?.parse().ok() };
     match reply {
@@ -223,13 +223,13 @@ pub fn scored(reply: Reply) -> Reply {
     }
 }
 
-/// Distances come from trigonometry, whose last digits depend on the library; and Redis forgets the
-/// sign of a zero in a listpack.
+/// Rounds to 11 significant digits and drops the sign of zero. The last digits of distances depend
+/// on the math library, and Redis loses the sign of zero in a listpack.
 fn scored_text(number: f64) -> String {
     format!("{:.10e}", number + 0.0)
 }
 
-/// The pairs of a reply in ascending order, whether or not it is a map.
+/// Sorts the pairs of a map or flat array.
 pub fn paired(reply: Reply) -> Reply {
     match reply {
         Reply::Array(elements) if elements.len().is_multiple_of(2) => {
@@ -241,7 +241,7 @@ pub fn paired(reply: Reply) -> Reply {
     }
 }
 
-/// The elements of all aggregates in ascending order.
+/// Sorts all aggregates recursively.
 pub fn unordered(reply: Reply) -> Reply {
     let all = |elements: Vec<Reply>| elements.into_iter().map(unordered).collect();
     let reply = match reply {
@@ -262,7 +262,7 @@ fn counted(reply: &Reply) -> Reply {
     }
 }
 
-/// Equal if they are close and both are times, or lists of them.
+/// Makes two times, or arrays of times, equal if they are close.
 fn near(pair: &Pair, ours: Reply, theirs: Reply) -> (Reply, Reply) {
     match (&ours, &theirs) {
         (Reply::Integer(our), Reply::Integer(their))
@@ -280,7 +280,8 @@ fn near(pair: &Pair, ours: Reply, theirs: Reply) -> (Reply, Reply) {
     }
 }
 
-/// As much later as their clock has moved on since, while ours stands still.
+/// Accepts a `GT` update that only the real server applied because its clock advanced while the
+/// engine's is stopped.
 fn later(pair: &mut Pair, key: &[u8], ours: Reply, theirs: Reply) -> (Reply, Reply) {
     if (&ours, &theirs) != (&Reply::Integer(0), &Reply::Integer(1)) {
         return (ours, theirs);
@@ -291,19 +292,20 @@ fn later(pair: &mut Pair, key: &[u8], ours: Reply, theirs: Reply) -> (Reply, Rep
     if ours_at == theirs_at { (theirs.clone(), theirs) } else { (ours, theirs) }
 }
 
-/// Redis 7.0 has no listpacks of lists and sets. Redis 8 keeps a short string together with its key and
-/// its expiry, and calls it raw where all of that is too long.
+/// Makes two encoding names equal if the difference is expected. Redis 7.0 has no listpack lists or
+/// sets. Redis 8 embeds a short string with its key and expiration time, and reports `raw` if they
+/// are too long together.
 pub fn encodings(make: Make, ours: Reply, theirs: Reply) -> (Reply, Reply) {
     let is = |reply: &Reply, name: &str| *reply == Reply::Bulk(name.into());
     let differs = match make {
-        // LINSERT makes room before it looks for the pivot.
+        // In Redis, `LINSERT` converts the list before it searches for the pivot.
         _ if is(&ours, "listpack") && is(&theirs, "quicklist") => true,
         Make::Redis7 => is(&ours, "listpack") && is(&theirs, "hashtable"),
-        // A listpack that has learnt of deadlines keeps room for them.
+        // A listpack that once had field TTLs stays `listpackex`.
         Make::Redis8 if is(&ours, "listpack") => is(&theirs, "listpackex"),
         Make::Redis8 => is(&ours, "embstr") && is(&theirs, "raw"),
-        // Valkey keeps more together with its key, makes room for what it then does not add, and none for
-        // fields that have expired before they are added.
+        // Valkey has other embedding limits, converts in advance for elements that it then does not
+        // add, and does not convert for fields that are already expired.
         Make::Valkey9 => {
             let is_compact = is(&ours, "listpack") || is(&ours, "listpackex");
             (is(&ours, "raw") || is(&ours, "int")) && is(&theirs, "embstr")
@@ -315,7 +317,7 @@ pub fn encodings(make: Make, ours: Reply, theirs: Reply) -> (Reply, Reply) {
     if differs { (theirs.clone(), theirs) } else { (ours, theirs) }
 }
 
-/// What a random choice promises: how many, and with a positive count no repetition.
+/// Reduces a random reply to its guarantees: the count, and no duplicates for a positive count.
 fn drawn(reply: &Reply, request: &Request) -> Reply {
     match reply {
         Reply::Bulk(_) => Reply::Simple("one".into()),
@@ -332,7 +334,7 @@ fn drawn(reply: &Reply, request: &Request) -> Reply {
     }
 }
 
-/// Our random choice, which must be of what is there.
+/// Checks that the engine's random picks exist in the collection, and then summarizes them.
 fn checked(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
     let key = request.get(1).cloned().unwrap_or_default();
     let all: Request = match String::from_utf8_lossy(&request[0]).to_ascii_lowercase().as_str() {
@@ -355,7 +357,7 @@ fn checked(pair: &mut Pair, request: &Request, reply: &Reply) -> Reply {
     }
 }
 
-/// All replies inside a reply that have no others inside.
+/// Returns all non-null scalar values in a reply.
 fn leaves(reply: &Reply) -> BTreeSet<Reply> {
     match reply {
         Reply::Array(elements) | Reply::Set(elements) | Reply::Push(elements) => {
@@ -369,11 +371,11 @@ fn leaves(reply: &Reply) -> BTreeSet<Reply> {
     }
 }
 
-/// Follows a scan that begins with `first` to its end.
+/// Continues a scan from the reply `first` to its end and returns all elements.
 fn walked(request: &Request, first: Reply, mut call: impl FnMut(&Request) -> Reply) -> Reply {
     let cursor_at = if is(&request[0], "scan") { 1 } else { 2 };
     if request[cursor_at] != b"0" {
-        // A cursor of one server means nothing to the other.
+        // Cursors are not portable between servers.
         return Reply::Simple("something".into());
     }
     let is_plain = |word: &Vec<u8>| is(word, "novalues") || is(word, "noscores");
@@ -386,7 +388,7 @@ fn walked(request: &Request, first: Reply, mut call: impl FnMut(&Request) -> Rep
         let [Reply::Bulk(next), Reply::Array(elements)] = &parts[..] else { return reply };
         let elements = Reply::Array(elements.clone());
         let elements = if is(&request[0], "zscan") { scored(elements) } else { elements };
-        let Reply::Array(elements) = elements else { unreachable!("it was made as one") };
+        let Reply::Array(elements) = elements else { unreachable!("the reply is an array") };
         found.extend(elements.chunks(width).map(|chunk| Reply::Array(chunk.to_vec())));
         if next == b"0" {
             return Reply::Array(found.into_iter().collect());
@@ -396,7 +398,8 @@ fn walked(request: &Request, first: Reply, mut call: impl FnMut(&Request) -> Rep
     }
 }
 
-/// Lets the real server choose, and removes the same here; a choice of our own is made from a copy.
+/// Runs `SPOP` on the real server and removes the same members from the engine. The engine's own
+/// `SPOP` is checked on a copy.
 fn pop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     let theirs = pair.theirs(request);
     let gone = leaves(&theirs);
@@ -419,7 +422,7 @@ fn pop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     pair.ours(&[vec![b"SREM".to_vec(), key.clone()], taken].concat());
     if !left.is_empty() && 5 * left.len() <= gone.len() {
         let (ours, theirs) = settled(pair, &copy, &key);
-        // What stays decides, too: one long member is enough for a table.
+        // The encoding depends on which members remain: one long member forces a hash table.
         let stays_same = before.difference(&gone).eq(&left);
         if stays_same && ours != theirs {
             return (ours, theirs);
@@ -438,8 +441,8 @@ fn pop(pair: &mut Pair, request: &Request) -> (Reply, Reply) {
     }
 }
 
-/// The encodings of our copy and of their set, where few members are left. Redis moves these to a new set:
-/// so both do.
+/// Returns the encodings of the engine's copy and the server's set after an `SPOP` that left few
+/// members. Redis rebuilds the set in that case, so this rebuilds it on both sides.
 fn settled(pair: &mut Pair, copy: &[u8], key: &[u8]) -> (Reply, Reply) {
     let encoding = |key: &[u8]| vec![b"OBJECT".to_vec(), b"ENCODING".to_vec(), key.to_vec()];
     let (ours, theirs) = (pair.ours(&encoding(copy)), pair.theirs(&encoding(key)));
@@ -447,7 +450,7 @@ fn settled(pair: &mut Pair, copy: &[u8], key: &[u8]) -> (Reply, Reply) {
     pair.ours(&anew);
     pair.theirs(&anew);
     match pair.make {
-        // It looks only whether the first member is a number.
+        // Redis 7.0 checks only whether the first member is an integer.
         Make::Redis7 => (theirs.clone(), theirs),
         make => encodings(make, ours, theirs),
     }

@@ -1,8 +1,8 @@
-//! What a replica of another kind is told: random requests run on our side only, and theirs repeats what
-//! is said about them. In the end both hold the same.
+//! Tests the replication stream sent to Redis replicas. Random requests run only on the engine, the
+//! real server replays the stream, and both must end up with the same data.
 //!
-//! Our clock is years ahead, so that nothing expires there by itself. Here it moves on with the
-//! requests.
+//! The engine's clock is set years ahead so that the real server never expires a key by itself. It
+//! advances with each request.
 
 use std::collections::BTreeSet;
 
@@ -21,20 +21,21 @@ use crate::support::server::Make;
 
 const YEARS_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
-/// After how many requests the whole state is compared.
+/// Number of requests between full state comparisons.
 const STATE_EVERY: usize = 20;
 
-/// What only some servers know, and is told in the hope that they do.
+/// Propagated commands that only some servers support.
 const NEWS: [&str; 4] = ["hpexpireat", "hpersist", "xcfgset", "xidmprecord"];
 
-/// What may fail everywhere: one is newer than all servers here, the other depends on what came before.
+/// Propagated commands that may fail on any server: `BLESS` is newer than all of them, and
+/// `XIDMPRECORD` depends on earlier commands.
 const VAIN: [&str; 3] = ["bless clear", "bless set", "xidmprecord"];
 
-/// What is told to those who know it, and forgotten where a whole stream is told.
+/// Skipped because its effect is lost when a whole stream is propagated.
 const FORGOTTEN: &str = "xnack";
 
-/// Runs `requests` here, from an empty state on, and repeats there what is told of them. Notes the
-/// commands of which anything was.
+/// Runs `requests` on an empty engine and replays the replication stream on the real server. Adds
+/// the names of commands that propagated anything to `seen`.
 pub fn run(
     pair: &mut Pair,
     profile: Profile,
@@ -47,7 +48,8 @@ pub fn run(
     for (at, request) in requests.iter().enumerate() {
         let sent = at + 1;
         let failed = |text| Failure { sent, text };
-        // So that a shorter sequence has the same times.
+        // Derive the time step from the request so that it is unchanged when the sequence is
+        // shrunk.
         let sum =
             request.iter().flatten().fold(0_u64, |sum, byte| sum * 31 % 65_521 + u64::from(*byte));
         pair.session.now_ms += if sum.is_multiple_of(4) { sum % 3000 } else { 1 };
@@ -66,7 +68,7 @@ pub fn run(
     Ok(())
 }
 
-/// Compares both, once time has taken its due.
+/// Purges expired data and then compares both sides.
 fn compare(pair: &mut Pair) -> Result<(), String> {
     let selected = pair.session.db;
     for db in state::DATABASES {
@@ -88,7 +90,7 @@ fn compare(pair: &mut Pair) -> Result<(), String> {
     outcome
 }
 
-/// Selects the database that a replica has selected by now.
+/// Returns a `SELECT` for the replication stream's current database.
 fn told_database(pair: &Pair) -> Request {
     let db = pair.session.engine.feed().and_then(|feed| feed.db).unwrap_or(0);
     vec![b"SELECT".to_vec(), db.to_string().into_bytes()]
@@ -101,18 +103,18 @@ fn repeat(pair: &mut Pair) -> Result<(), String> {
     while at < told.len() {
         spans.clear();
         let parsed = RequestParser::default().next(&told[at..], &limits, &mut spans, &mut words);
-        let Ok(Parsed::Command { consumed }) = parsed else { panic!("{parsed:?} is told") };
+        let Ok(Parsed::Command { consumed }) = parsed else { panic!("invalid replication stream: {parsed:?}") };
         let word = |span: &Span| told[at + span.start as usize..][..span.len as usize].to_vec();
         let request: Request = spans.iter().map(word).collect();
         at += consumed;
         let reply = pair.theirs(&request);
         let name = name_of(&request);
-        // An entry may have been trimmed before its producer is told.
+        // An entry may have been trimmed before its `XIDMPRECORD` is propagated.
         let may_fail = VAIN.contains(&name.as_str())
             || pair.make != Make::Redis8 && NEWS.contains(&name.as_str());
         if !may_fail && has_error(&reply) {
             let request = typed(&[request]);
-            return Err(format!("a replica cannot repeat {request}{}", reply.render()));
+            return Err(format!("the replica failed to replay {request}{}", reply.render()));
         }
     }
     Ok(())
@@ -135,7 +137,7 @@ fn name_of(request: &Request) -> String {
     if ["bless", "xgroup"].contains(&&*name) { format!("{name} {}", word(1)) } else { name }
 }
 
-/// Requests for commands of the engine that write data, whatever they are; and their names.
+/// Generates requests for all data write commands from their specs. Also returns the command names.
 pub fn requests_for_all(
     pair: &Pair,
     count: usize,
@@ -154,7 +156,7 @@ pub fn requests_for_all(
         let words = generate::request(command, container, rng);
         let mut request: Request = words.into_iter().map(String::into_bytes).collect();
         if request[0] == b"restore" && request.len() > 3 {
-            // Nobody would come upon one by chance: the string "x".
+            // Random bytes are never a valid payload, so use one for the string "x".
             request[3] = sealed(vec![0, 1, b'x'], 9);
         }
         requests.push(request);

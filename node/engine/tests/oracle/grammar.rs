@@ -1,26 +1,26 @@
-//! Random requests from a grammar that a person can read.
+//! Generates random requests from a human-readable grammar.
 //!
 //! ```text
-//! # A rule, its alternatives on one line or indented beneath it; the first may have a weight.
+//! # Alternatives go on the rule's line or on indented lines. A line may start with a weight.
 //! key = a | b | "\xff\x00"
 //! command =
 //!   5* SET <key> <value> [ NX | XX ] [ GET ]
 //!   DEL <key> ...
 //! ```
 //!
-//! `<rule>` stands for one of its alternatives and may be a part of a word; `[ … ]` may be left out,
-//! `( … )` groups, `...` repeats what is before it one to three times. Marks stand between blanks,
-//! so that `(1` and `[a` are words; quotes and escapes are those of `redis-cli`. Commands that a rule
-//! `unspoilt` names keep their words.
+//! `<rule>` expands to one of its alternatives and may be part of an argument. `[ … ]` is optional,
+//! `( … )` groups, and `...` repeats the preceding item one to three times. These operators must be
+//! surrounded by spaces, so `(1` and `[a` are literals. Quotes and escapes follow `redis-cli`.
+//! Commands listed in the rule `unspoilt` are never mutated.
 
 use std::collections::BTreeMap;
 
 use quoris_engine::Rng;
 
-/// The words of one request.
+/// The arguments of one request.
 pub type Request = Vec<Vec<u8>>;
 
-/// What stands in the place of a word, sometimes: nothing that could be a short time to live.
+/// Replacement arguments for mutations. None of them can act as a short TTL.
 const JUNK: [&[u8]; 16] = [
     b"",
     b"x",
@@ -40,14 +40,14 @@ const JUNK: [&[u8]; 16] = [
     b"GET",
 ];
 
-/// A part of a word.
+/// A part of an argument.
 #[derive(Debug)]
 enum Piece {
     Text(Vec<u8>),
     Rule(String),
 }
 
-/// A word or a mark of the grammar's own notation.
+/// An argument, or an operator of the grammar notation.
 #[derive(Debug)]
 enum Token {
     Word(Vec<Piece>),
@@ -69,7 +69,7 @@ enum Node {
 pub struct Grammar(BTreeMap<String, Node>);
 
 impl Grammar {
-    /// Reads the rules of all `texts`. Panics on what it does not understand.
+    /// Parses the rules of all `texts`. Panics on a syntax error.
     pub fn parse(texts: &[&str]) -> Grammar {
         let mut rules: BTreeMap<String, Vec<(usize, Node)>> = BTreeMap::new();
         let mut name = String::new();
@@ -93,7 +93,7 @@ impl Grammar {
         Grammar(rules.into_iter().map(|(name, all)| (name, Node::Choice(all))).collect())
     }
 
-    /// A request made from a rule, now and then spoilt.
+    /// Generates a request from a rule, and occasionally mutates it.
     pub fn request(&self, rule: &str, rng: &mut Rng) -> Request {
         let mut words = Vec::new();
         self.expand(&self.0[rule], rng, &mut words);
@@ -106,7 +106,7 @@ impl Grammar {
         words
     }
 
-    /// Whether a command is one of the rule `unspoilt`, if there is such a rule.
+    /// Returns whether the command is listed in the rule `unspoilt`.
     fn is_unspoilt(&self, name: &[u8]) -> bool {
         let Some(Node::Choice(choices)) = self.0.get("unspoilt") else { return false };
         choices.iter().any(|(_, choice)| holds(choice, name))
@@ -150,7 +150,7 @@ impl Grammar {
     }
 }
 
-/// Whether a word is among those of a rule without rules.
+/// Returns whether `name` is one of the literals in `node`.
 fn holds(node: &Node, name: &[u8]) -> bool {
     match node {
         Node::Word(pieces) => {
@@ -170,10 +170,10 @@ fn choose<'n>(choices: &'n [(usize, Node)], rng: &mut Rng) -> &'n Node {
             None => return node,
         }
     }
-    unreachable!("the place is below the sum of all weights");
+    unreachable!("the random value is below the total weight");
 }
 
-/// Drops, doubles, replaces or appends a word; never one that says how long to wait.
+/// Drops, duplicates, replaces or appends an argument. Requests with `BLOCK` are left unchanged.
 fn spoil(words: &mut Request, rng: &mut Rng) {
     let at = rng.below(words.len());
     if words.iter().any(|word| word.eq_ignore_ascii_case(b"block")) {
@@ -189,7 +189,7 @@ fn spoil(words: &mut Request, rng: &mut Rng) {
 }
 
 struct Parser {
-    /// In reverse: the next one is the last.
+    /// In reverse order, so that the next token is last.
     tokens: Vec<Token>,
 }
 
@@ -235,7 +235,7 @@ impl Parser {
                 },
                 Some(Token::Mark(mark)) if mark == "(" || mark == "[" => {
                     let inner = self.choice();
-                    assert!(self.skip(if mark == "(" { ")" } else { "]" }), "{mark} stays open");
+                    assert!(self.skip(if mark == "(" { ")" } else { "]" }), "unclosed {mark}");
                     let optional = mark == "[";
                     nodes.push(if optional { Node::Optional(inner.into()) } else { inner });
                 }
@@ -277,7 +277,7 @@ fn tokens(line: &str) -> Vec<Token> {
     tokens
 }
 
-/// Where the first word ends: at a blank outside quotes.
+/// Returns the offset of the first space outside quotes.
 fn word_end(text: &str) -> usize {
     let (mut quoted, mut escaped) = (false, false);
     for (at, char) in text.char_indices() {

@@ -1,24 +1,25 @@
-//! The engine beside redis-server 7.0.15 and 8.8 and valkey-server 9.1: random sequences of
-//! requests, equal replies.
+//! Differential tests against redis-server 7.0.15 and 8.8 and valkey-server 9.1: random request
+//! sequences must get equal replies.
 //!
-//! Each family of commands has a grammar in `grammar/`, over a universe so small that requests meet
-//! each other's values, wrong types and edges all the time. A sequence is a function of its seed,
-//! and so are its circumstances: protocol and thresholds of compact forms. After every request
-//! the replies are compared ([`compare`]), now and then all keys with type, encoding, expiry and
-//! contents, and in the end every value is dumped by each side and loaded by the other ([`state`]).
-//! A sequence that fails is run again in parts until nothing can be left out.
+//! Each command family has a grammar in `grammar/`. Its value space is small, so requests
+//! constantly hit existing keys, wrong types and edge cases. The seed determines the sequence, the
+//! protocol version and the encoding thresholds.
+//!
+//! Replies are compared after every request ([`compare`]). All keys are compared periodically, with
+//! type, encoding, expiration time and contents. At the end, each side restores the other's `DUMP`
+//! of every value ([`state`]). A failing sequence is shrunk until no request can be removed.
 //!
 //! ```sh
 //! make oracle SEEDS=200                    # every family, seeds 1 to 200
 //! make oracle SEEDS=1 FROM=77 FAMILY=sets SERVER=Redis8  # one sequence
 //! ```
 //!
-//! What only some of them are asked is in the folders of `grammar/`. Deliberate differences are
-//! listed in [`tolerances`]. With a server that is not installed nothing is compared.
+//! Rules for specific servers are in the subdirectories of `grammar/`. Intentional differences are
+//! listed in [`tolerances`]. A server that is not installed is skipped.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "it looks at real servers from outside, where there is no simulated time"
+    reason = "these tests drive real servers, which do not run on simulated time"
 )]
 
 #[path = "../support/mod.rs"]
@@ -42,15 +43,15 @@ use quoris_engine::Rng;
 use scripted::scripted;
 use support::server::{Make, Server};
 
-/// How many requests a sequence has.
+/// Number of requests per sequence.
 const REQUESTS: usize = 200;
-/// Of how many requests one comes from a script.
+/// One in this many requests is sent through a script.
 const SCRIPTED_ONE_IN: usize = 12;
-/// How many sequences run where nobody asks for more.
+/// Default number of sequences.
 const SEEDS: u64 = 8;
-/// The same for servers that follow, which are told all families in one test.
+/// Default number of sequences for the replication tests, each of which covers all families.
 const SEEDS_FOLLOWED: u64 = 2;
-/// The families of commands that change keys.
+/// The command families that modify keys.
 const FAMILIES: [&str; 12] = [
     "bitmaps",
     "geo",
@@ -65,7 +66,7 @@ const FAMILIES: [&str; 12] = [
     "streams",
     "strings",
 ];
-/// How many failures are made short and shown.
+/// Maximum number of failures to shrink and print.
 const SHOWN_MAX: usize = 30;
 
 fn number(name: &str) -> Option<u64> {
@@ -78,7 +79,7 @@ fn rules(family: &str) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
-/// What is asked of a server: the grammar of the family, and what only some releases are asked.
+/// Builds the grammar for a server: the family's rules plus those specific to that server.
 fn grammar(make: Make, family: &str) -> Grammar {
     let folders: &[&str] = match make {
         Make::Redis7 => &["redis_7"],
@@ -91,7 +92,7 @@ fn grammar(make: Make, family: &str) -> Grammar {
     Grammar::parse(&texts.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// Compares the sequences of all seeds with the servers whose names hold what `SERVER` says.
+/// Runs all seeds against the servers whose names contain the value of `SERVER`.
 fn check(family: &str) {
     let wanted = std::env::var("SERVER").unwrap_or_else(|_| "Redis7".into());
     let makes = Make::ALL.iter().filter(|make| format!("{make:?}").contains(&wanted));
@@ -99,9 +100,9 @@ fn check(family: &str) {
     assert!(failed.is_empty(), "{family}: {}", failed.join("; "));
 }
 
-/// Shows what differs, made short; the error names the seeds.
+/// Prints each distinct failure after shrinking it. The error lists the failing seeds.
 fn check_with(make: Make, family: &str) -> Result<(), String> {
-    // As small as the server permits, so that limits are met without filling the memory.
+    // The smallest allowed value, so that tests reach the limit without using much memory.
     let settings = ["--proto-max-bulk-len", "1048576"];
     let Some(server) = Server::start(make, &settings, None) else { return Ok(()) };
     let mut pair = Pair::new(make, server);
@@ -201,7 +202,8 @@ fn strings_are_those_of_redis() {
     check("strings");
 }
 
-/// Has a server follow, and returns what went wrong, made short.
+/// Replays the replication stream of `requests` on a real server. Returns a report of the shrunk
+/// failure, if any.
 fn follow(
     pair: &mut Pair,
     name: &str,
@@ -220,9 +222,9 @@ fn follow(
     ))
 }
 
-/// Follows the requests of all families, and of all commands that there are.
+/// Tests replication with requests from every family's grammar and from every command spec.
 fn check_following(make: Make) {
-    // A replica takes whatever its master has, which may be a bit more than a client can send.
+    // A replica must accept any value that its master holds, which can exceed a client's limit.
     let settings = ["--proto-max-bulk-len", "16777216"];
     let Some(server) = Server::start(make, &settings, None) else { return };
     let mut pair = Pair::new(make, server);
@@ -245,10 +247,10 @@ fn check_following(make: Make) {
     }
     failed.truncate(SHOWN_MAX);
     assert!(failed.is_empty(), "{make:?}: {} fail\n{}", failed.len(), failed.join("\n"));
-    // A few sequences do not come upon everything.
+    // A small number of sequences does not cover every command.
     let untold: Vec<&String> = all.difference(&told).collect();
     let is_thorough = number("SEEDS").unwrap_or(SEEDS_FOLLOWED) >= 20;
-    assert!(untold.is_empty() || !is_thorough, "nothing was told of {untold:?}");
+    assert!(untold.is_empty() || !is_thorough, "these commands were never propagated: {untold:?}");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Our engine and a real server, in the same state.
+//! The engine and a real server, kept in the same state. "Ours" is the engine and "theirs" is the
+//! real server.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,27 +15,26 @@ use crate::support::reply::Reply;
 use crate::support::server::{Make, Server};
 use crate::support::session::Session;
 
-/// What leaves a server with nothing.
+/// Commands that remove all data, scripts and functions.
 const ALL_GONE: [&[&str]; 3] = [&["FLUSHALL"], &["SCRIPT", "FLUSH"], &["FUNCTION", "FLUSH"]];
 
-/// The circumstances of a sequence, a function of its seed.
+/// The configuration of a sequence, derived from its seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Profile {
     /// Whether clients speak RESP3.
     pub resp3: bool,
-    /// Whether compact forms end after a few elements.
+    /// Whether the compact encoding thresholds are very small.
     pub tight: bool,
-    /// Whether sets keep to the two encodings of Redis 7.0.
+    /// Whether sets use only the two encodings of Redis 7.0.
     pub old_sets: bool,
 }
 
 impl Profile {
-    /// The circumstances for a seed.
     pub fn of(seed: u64) -> Profile {
         Profile { resp3: seed & 1 == 1, tight: seed & 2 == 2, old_sets: seed & 4 == 4 }
     }
 
-    /// Directives of both, as text.
+    /// Returns the directives to set on both sides.
     fn directives(self) -> [(&'static str, &'static str); 11] {
         let pick = |loose, tight| if self.tight { tight } else { loose };
         [
@@ -53,28 +53,25 @@ impl Profile {
     }
 }
 
-/// Both servers.
+/// The engine and the real server under comparison.
 pub struct Pair {
-    /// Ours.
     pub session: Session,
-    /// What theirs is.
+    /// The real server's product and version.
     pub make: Make,
-    /// Theirs.
     server: Server,
-    /// What they were asked ahead of time, and what they answered.
+    /// Requests already pipelined to the real server, with their replies.
     ahead: VecDeque<(Request, Reply)>,
-    /// While it is only found out what they will be asked.
+    /// During a dry run, the requests that would be sent to the real server.
     foreseen: Option<Vec<Request>>,
-    /// What we have answered, by database, while nothing changes.
+    /// The engine's replies by database and request, cached during read-only comparisons.
     answered: Option<BTreeMap<(u16, Request), Reply>>,
-    /// When our clock was that of theirs, and stopped.
+    /// When the engine's clock was set from the real server's. It has not advanced since.
     stopped: Instant,
-    /// Whether something was sorted: Redis then makes a skiplist of a small sorted set.
+    /// Whether `SORT` has run, which makes Redis convert a small sorted set to a skip list.
     pub sorted: bool,
 }
 
 impl Pair {
-    /// Ours beside a running server.
     pub fn new(make: Make, server: Server) -> Pair {
         let session = Session::new(7);
         let (ahead, stopped) = (VecDeque::new(), Instant::now());
@@ -82,7 +79,7 @@ impl Pair {
         Pair { session, make, server, ahead, foreseen, answered, stopped, sorted }
     }
 
-    /// Empties both, and makes the circumstances those of `profile`.
+    /// Flushes both sides and applies `profile`.
     pub fn reset(&mut self, profile: Profile) {
         let mut settings = Settings { string_bytes_max: 1024 * 1024, ..Settings::default() };
         let mut asked = vec![vec!["HELLO", if profile.resp3 { "3" } else { "2" }]];
@@ -104,22 +101,22 @@ impl Pair {
         self.session.now_ms = self.time_ms();
     }
 
-    /// Whether two times are the same, but for what has passed on their clock.
+    /// Returns whether two times differ by no more than the time elapsed on the real server.
     pub fn is_close(&self, ours_ms: i64, theirs_ms: i64) -> bool {
-        // Ours was set to whole seconds.
+        // The engine's clock was truncated to whole seconds.
         let passed = self.stopped.elapsed().as_millis() as u64 + 1000;
         ours_ms.abs_diff(theirs_ms) <= passed
     }
 
-    /// Their clock, for both.
+    /// Returns the real server's time, truncated to whole seconds.
     fn time_ms(&mut self) -> u64 {
-        let Reply::Array(parts) = self.server.words(&["TIME"]) else { panic!("TIME answers two") };
-        let Reply::Bulk(seconds) = &parts[0] else { panic!("TIME answers strings") };
+        let Reply::Array(parts) = self.server.words(&["TIME"]) else { panic!("TIME returns an array") };
+        let Reply::Bulk(seconds) = &parts[0] else { panic!("TIME returns strings") };
         let seconds = quoris_resp::parse_i64(seconds).expect("seconds are a number");
         seconds.cast_unsigned() * 1000
     }
 
-    /// Our reply; a panic is one too.
+    /// Returns the engine's reply. A panic is converted to an error reply.
     pub fn ours(&mut self, request: &Request) -> Reply {
         if self.answered.is_none() {
             return self.ours_anew(request);
@@ -139,7 +136,7 @@ impl Pair {
             .unwrap_or_else(|_| Reply::Error("it panicked".into()))
     }
 
-    /// Their reply.
+    /// Returns the real server's reply.
     pub fn theirs(&mut self, request: &Request) -> Reply {
         if let Some(foreseen) = &mut self.foreseen {
             foreseen.push(request.clone());
@@ -155,18 +152,19 @@ impl Pair {
         }
     }
 
-    /// Asks them all of this at once: to take turns costs more than all the rest.
+    /// Pipelines requests to the real server, because round trips dominate the test's run time.
     pub fn ask_ahead(&mut self, requests: &[Request]) {
         let replies = self.server.all::<Vec<u8>>(requests);
         self.ahead = requests.iter().cloned().zip(replies).collect();
     }
 
-    /// Whether they have answered something ahead of time.
+    /// Returns whether any pipelined replies are unconsumed.
     pub fn is_ahead(&self) -> bool {
         !self.ahead.is_empty()
     }
 
-    /// Does what asks them only questions; all at once, since they will hardly answer other than we do.
+    /// Runs `ask` twice: a dry run against the engine records the requests, which are then
+    /// pipelined to the real server for the second run.
     pub fn at_once<T>(&mut self, ask: impl Fn(&mut Pair) -> T) -> T {
         self.foreseen = Some(Vec::new());
         ask(self);
@@ -175,7 +173,8 @@ impl Pair {
         ask(self)
     }
 
-    /// The same for what changes nothing, so that we need to be asked only once.
+    /// Like [`Self::with_pipelining`] for read-only requests. The engine's replies are cached
+    /// between the two runs.
     pub fn look_at_once<T>(&mut self, look: impl Fn(&mut Pair) -> T) -> T {
         self.answered = Some(BTreeMap::new());
         let outcome = self.at_once(look);
@@ -183,7 +182,7 @@ impl Pair {
         outcome
     }
 
-    /// Empties both: they may not hold the same any more.
+    /// Flushes both sides after they may have diverged.
     pub fn empty(&mut self) {
         self.ahead.clear();
         for words in ALL_GONE {
@@ -193,7 +192,7 @@ impl Pair {
         }
     }
 
-    /// Lets both work in another database.
+    /// Selects a database on both sides.
     pub fn select(&mut self, db: u16) {
         self.theirs(&vec![b"SELECT".to_vec(), db.to_string().into_bytes()]);
         self.session.db = db;

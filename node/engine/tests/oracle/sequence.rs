@@ -1,4 +1,4 @@
-//! Runs a sequence of requests on both sides, and makes a failing one short.
+//! Runs a request sequence on both sides, and shrinks failing sequences.
 
 use std::fmt::Write as _;
 
@@ -7,21 +7,20 @@ use super::pair::{Pair, Profile};
 use super::{compare, state, tolerances};
 use crate::support::reply::quote;
 
-/// After how many requests the whole state is compared.
+/// Number of requests between full state comparisons.
 const STATE_EVERY: usize = 20;
-/// How often a sequence may be run to make it shorter.
+/// Maximum number of runs spent on shrinking.
 const ATTEMPTS_MAX: usize = 400;
 
-/// How a sequence failed.
 #[derive(Debug)]
 pub struct Failure {
     /// How many requests were sent.
     pub sent: usize,
-    /// What differed.
+    /// A description of the difference.
     pub text: String,
 }
 
-/// Runs `requests` from an empty state on.
+/// Runs `requests`, starting from an empty state.
 pub fn run(pair: &mut Pair, profile: Profile, requests: &[Request]) -> Result<(), Failure> {
     pair.reset(profile);
     for (at, request) in requests.iter().enumerate() {
@@ -45,8 +44,8 @@ pub fn run(pair: &mut Pair, profile: Profile, requests: &[Request]) -> Result<()
     pair.at_once(state::exchange).map_err(|text| Failure { sent: requests.len(), text })
 }
 
-/// How far they can be asked ahead of time: to where the state is compared, or further questions may
-/// follow.
+/// Returns the end of the batch that can be pipelined: the next state comparison or request with
+/// follow-ups.
 fn turn_end(pair: &Pair, requests: &[Request], at: usize) -> usize {
     let state_at = (at / STATE_EVERY + 1) * STATE_EVERY;
     let end = state_at.min(requests.len());
@@ -54,7 +53,7 @@ fn turn_end(pair: &Pair, requests: &[Request], at: usize) -> usize {
     requests[at..end].iter().position(leads_on).map_or(end, |place| at + place + 1)
 }
 
-/// The shortest failing sequence that can be had by leaving requests out, and how it fails.
+/// Shrinks a failing sequence by removing requests. Returns the result and its failure.
 pub fn shorten(
     pair: &mut Pair,
     profile: Profile,
@@ -64,10 +63,10 @@ pub fn shorten(
     shorten_with(pair, requests, failure, &mut |pair, fewer| run(pair, profile, fewer))
 }
 
-/// How a sequence is run.
+/// Runs a candidate sequence.
 pub type Attempt<'a> = dyn FnMut(&mut Pair, &[Request]) -> Result<(), Failure> + 'a;
 
-/// The same for sequences that are run by `run`.
+/// Like [`shrink`], with a custom runner.
 pub fn shorten_with(
     pair: &mut Pair,
     mut requests: Vec<Request>,
@@ -97,12 +96,12 @@ pub fn shorten_with(
     (requests, failure)
 }
 
-/// The requests as one would type them.
+/// Formats requests as `redis-cli` input.
 pub fn typed(requests: &[Request]) -> String {
     let mut out = String::new();
     for request in requests {
         let words: Vec<String> = request.iter().map(|word| word_of(word)).collect();
-        writeln!(out, "> {}", words.join(" ")).expect("a string takes everything");
+        writeln!(out, "> {}", words.join(" ")).expect("writing to a String cannot fail");
     }
     out
 }

@@ -1,5 +1,5 @@
-//! Whether both hold the same: every key with its type, encoding, expiry and contents; and whether
-//! each can load what the other dumps.
+//! Compares the state of both sides: the type, encoding, expiration time and contents of every key.
+//! Also checks that each side can restore the other's `DUMP` payloads.
 
 use std::ops::RangeInclusive;
 
@@ -11,28 +11,28 @@ use crate::support::payload::{FOOTER_BYTES, sealed};
 use crate::support::reply::{Reply, quote};
 use crate::support::server::Make;
 
-/// Where requests can put keys.
+/// The databases that requests can write to.
 pub const DATABASES: [u16; 4] = [0, 1, 2, 15];
-/// The types of payloads of hashes whose fields expire, as Redis 7.4 made them.
+/// The RDB types that Redis 7.4 introduced for hashes with field TTLs.
 const HASHES_OF_7_4: RangeInclusive<u8> = 24..=25;
-/// Where dumped values are loaded.
+/// The database into which payloads are restored.
 const SCRATCH: u16 = 9;
-/// Longer words are refused by the server that is compared with.
+/// The real server rejects longer arguments.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 fn words(words: &[&[u8]]) -> Request {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
-/// What is different, if anything.
+/// Compares all keys and describes the first difference.
 pub fn compare(pair: &mut Pair) -> Result<(), String> {
     let make = pair.make;
     let look = |reply| reply;
     all(pair, &mut |pair, key| one(pair, make, key, look).and_then(|()| encoding(pair, key)))
 }
 
-/// The same, whatever the encodings, and what only the newest release knows of a stream. How far a group
-/// is behind is reckoned, and not by all releases alike.
+/// Like [`compare`], but ignores encodings, the stream fields of newer releases, and consumer group
+/// lag, which releases compute differently.
 pub fn compare_values(pair: &mut Pair) -> Result<(), String> {
     all(pair, &mut |pair, key| one(pair, Make::Redis7, key, without_lag))
 }
@@ -44,7 +44,7 @@ fn without_lag(reply: Reply) -> Reply {
     Reply::Array(kept.map(|at| without_lag(all[at].clone())).collect())
 }
 
-/// Looks at a key on both sides.
+/// Compares one key on both sides.
 type Compare<'a> = dyn FnMut(&mut Pair, &[u8]) -> Result<(), String> + 'a;
 
 fn all(pair: &mut Pair, compare: &mut Compare<'_>) -> Result<(), String> {
@@ -58,7 +58,7 @@ fn all(pair: &mut Pair, compare: &mut Compare<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Loads on each side what the other dumps, and compares again.
+/// Restores each side's `DUMP` payloads on the other side and compares the results.
 pub fn exchange(pair: &mut Pair) -> Result<(), String> {
     for key in keys(pair)? {
         let outcome = give(pair, &key).and_then(|()| take(pair, &key));
@@ -68,7 +68,7 @@ pub fn exchange(pair: &mut Pair) -> Result<(), String> {
     exchange_functions(pair)
 }
 
-/// Loads on each side what the other dumps of its functions.
+/// Restores each side's `FUNCTION DUMP` on the other side.
 fn exchange_functions(pair: &mut Pair) -> Result<(), String> {
     let (dump, list) = (words(&[b"FUNCTION", b"DUMP"]), words(&[b"FUNCTION", b"LIST"]));
     let (ours, theirs) = (bulk(pair.ours(&dump), "our DUMP")?, pair.theirs(&dump));
@@ -84,7 +84,7 @@ fn keys(pair: &mut Pair) -> Result<Vec<Vec<u8>>, String> {
     let all = words(&[b"KEYS", b"*"]);
     let (ours, theirs) = (pair.ours(&all).sorted(), pair.theirs(&all).sorted());
     same("the keys", &ours, &theirs)?;
-    let Reply::Array(keys) = theirs else { panic!("KEYS answers an array") };
+    let Reply::Array(keys) = theirs else { panic!("KEYS returns an array") };
     Ok(keys
         .into_iter()
         .map(|key| match key {
@@ -116,7 +116,7 @@ fn one(pair: &mut Pair, make: Make, key: &[u8], look: fn(Reply) -> Reply) -> Res
 
 fn encoding(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
     let kind = kind_of(&pair.theirs(&words(&[b"TYPE", key])));
-    // To count a HyperLogLog writes nothing here, and makes it raw there.
+    // In Redis, `PFCOUNT` writes the value and makes it `raw`. In Quoris it does not.
     let sorted = pair.sorted && kind == "zset";
     let counted = kind == "string"
         && matches!(pair.ours(&words(&[b"GET", key])), Reply::Bulk(text) if text.starts_with(b"HYLL"));
@@ -127,11 +127,11 @@ fn encoding(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
 }
 
 fn kind_of(reply: &Reply) -> String {
-    let Reply::Simple(kind) = reply else { panic!("TYPE answers a word, not {reply:?}") };
+    let Reply::Simple(kind) = reply else { panic!("TYPE returns a simple string, not {reply:?}") };
     kind.clone()
 }
 
-/// All that is in a value.
+/// Returns the normalized contents of a value.
 fn contents(make: Make, kind: &str, key: &[u8], mut ask: impl FnMut(&Request) -> Reply) -> Reply {
     match kind {
         "string" => masked(ask(&words(&[b"GET", key]))),
@@ -142,7 +142,7 @@ fn contents(make: Make, kind: &str, key: &[u8], mut ask: impl FnMut(&Request) ->
         "stream" => {
             described(make, ask(&words(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"])))
         }
-        other => panic!("no type is called {other}"),
+        other => panic!("unknown type {other}"),
     }
 }
 
@@ -156,16 +156,16 @@ fn same(what: &str, ours: &Reply, theirs: &Reply) -> Result<(), String> {
 fn bulk(reply: Reply, what: &str) -> Result<Vec<u8>, String> {
     match reply {
         Reply::Bulk(bytes) => Ok(bytes),
-        other => Err(format!("{what} answers {}", other.render())),
+        other => Err(format!("{what} returned {}", other.render())),
     }
 }
 
-/// Our payload, loaded by the other.
+/// Restores the engine's payload on the real server.
 fn give(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
     let payload = bulk(pair.ours(&words(&[b"DUMP", key])), "our DUMP")?;
     let payload = if pair.make == Make::Redis7 { as_of_7_0(payload) } else { Some(payload) };
     let Some(payload) = payload else { return Ok(()) };
-    // Valkey has a form of its own for fields that expire, and takes no other.
+    // Valkey has its own format for field TTLs and does not accept Redis's.
     let is_known = pair.make != Make::Valkey9 || !HASHES_OF_7_4.contains(&payload[0]);
     if !is_known || payload.len() > REQUEST_BYTES_MAX {
         return Ok(());
@@ -183,7 +183,7 @@ fn give(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
     same(&format!("our DUMP of {}, loaded there", quote(key)), &expected, &found)
 }
 
-/// Their payload, loaded here.
+/// Restores the real server's payload on the engine.
 fn take(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
     let payload = bulk(pair.theirs(&words(&[b"DUMP", key])), "their DUMP")?;
     let kind = kind_of(&pair.ours(&words(&[b"TYPE", key])));
@@ -200,7 +200,8 @@ fn take(pair: &mut Pair, key: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// The payload in the version of Redis 7.0, unless it uses a form that came with 7.2.
+/// Relabels a payload with the RDB version of Redis 7.0. Returns `None` if it uses a type added in
+/// 7.2.
 fn as_of_7_0(mut payload: Vec<u8>) -> Option<Vec<u8>> {
     const STREAM_OF_7_0: u8 = 19;
     if payload[0] > STREAM_OF_7_0 {

@@ -1,8 +1,8 @@
-//! What is promised of replies about streams: everything but times.
+//! Normalizes stream replies for comparison by removing times.
 //!
-//! The servers have a clock each. Ids that Redis's clock chose are made here from the same time, and
-//! for how long something has been pending is left out of every reply: the grammar sees to it that
-//! it is next to nothing or very long where a request depends on it.
+//! The two sides have separate clocks. When Redis generates an ID, the engine's clock is set to the
+//! same time. Idle times are removed from all replies. Where a request depends on an idle time, the
+//! grammar makes it either near zero or very long.
 
 use super::compare::is;
 use super::grammar::Request;
@@ -10,12 +10,12 @@ use super::pair::Pair;
 use crate::support::reply::Reply;
 use crate::support::server::Make;
 
-/// Their clock cannot be further ahead than this, in milliseconds.
+/// Maximum lead of the real server's clock, in milliseconds.
 const AHEAD_MS_MAX: u64 = 600_000;
-/// Fields that hold a time, that came with 7.2, or that count what is not there in our streams.
+/// Fields that hold a time, were added in 7.2, or describe Redis's internal layout.
 const LEFT_OUT: [&[u8]; 5] =
     [b"idle", b"inactive", b"seen-time", b"active-time", b"radix-tree-nodes"];
-/// The last id that there can be.
+/// The maximum stream ID.
 const LAST_ID: &[u8] = b"18446744073709551615-18446744073709551615";
 /// Fields that only Redis 8 has.
 const OF_REDIS_8: [&[u8]; 7] = [
@@ -27,12 +27,12 @@ const OF_REDIS_8: [&[u8]; 7] = [
     b"iids-duplicates",
     b"nacked-count",
 ];
-/// Which Redis 8.8 counts before it finds that there is no id left for an entry.
+/// Redis 8.8 increments this field before it detects that the stream has run out of IDs.
 const PRODUCERS: &[u8] = b"pids-tracked";
-/// Counters that 7.2 learnt to keep where entries were removed.
+/// Counters that only 7.2 and later maintain after entries are deleted.
 const COUNTERS: [&[u8]; 2] = [b"entries-read", b"lag"];
 
-/// Sets our clock to the time at which Redis added an entry.
+/// Sets the engine's clock to the timestamp of the ID that Redis generated.
 pub fn follow_clock(pair: &mut Pair, theirs: &Reply) {
     let Reply::Bulk(id) = theirs else { return };
     let id = String::from_utf8_lossy(id);
@@ -43,8 +43,8 @@ pub fn follow_clock(pair: &mut Pair, theirs: &Reply) {
     }
 }
 
-/// Makes sure that who claims or reads as a consumer is there: 7.0 makes it with the first entry that
-/// it gets, 7.2 and we in any case.
+/// Creates the request's consumer on the real server. Redis 7.0 creates it only when it receives an
+/// entry, whereas 7.2 and Quoris always do.
 pub fn meet(pair: &mut Pair, request: &Request) {
     let group = request.iter().position(|word| is(word, "group"));
     let streams = request.iter().position(|word| is(word, "streams"));
@@ -62,14 +62,14 @@ pub fn meet(pair: &mut Pair, request: &Request) {
     }
 }
 
-/// Leaves out for how long entries have been pending.
+/// Removes the idle times from an `XPENDING` reply.
 pub fn idle(reply: Reply) -> Reply {
     let Reply::Array(entries) = reply else { return reply };
     Reply::Array(entries.into_iter().map(|entry| timeless(entry, 2)).collect())
 }
 
-/// What `XREADGROUP` with `CLAIM` answers, in the order of ids and without for how long entries were
-/// idle: here all were delivered at the same time.
+/// Sorts an `XREADGROUP … CLAIM` reply by ID and removes idle times, because the engine delivered
+/// all entries at the same time.
 pub fn claimed(reply: Reply) -> Reply {
     let entries = |entries: Reply| match entries {
         Reply::Array(all) => {
@@ -93,7 +93,8 @@ pub fn claimed(reply: Reply) -> Reply {
     }
 }
 
-/// What `XINFO` answers, without times; with counters only if it shows that no entry was removed.
+/// Removes times from an `XINFO` reply. Counters are kept only if the reply shows that no entry was
+/// deleted.
 pub fn described(make: Make, reply: Reply) -> Reply {
     let field = |name: &[u8]| field(&reply, name).cloned();
     let (length, added) = (field(b"length"), field(b"entries-added"));
@@ -102,7 +103,7 @@ pub fn described(make: Make, reply: Reply) -> Reply {
     Describer { make, counters, exhausted }.describe(reply)
 }
 
-/// The value of a field of a map, which is an array in RESP2.
+/// Returns a field of a map, which is a flat array in RESP2.
 fn field<'r>(reply: &'r Reply, name: &[u8]) -> Option<&'r Reply> {
     let is_it = |found: &Reply| matches!(found, Reply::Bulk(found) if found == name);
     match reply {
@@ -112,7 +113,8 @@ fn field<'r>(reply: &'r Reply, name: &[u8]) -> Option<&'r Reply> {
     }
 }
 
-/// Of which server, whether counters are to be shown, and whether there is no id left.
+/// Filters the fields of an `XINFO` reply, given the server, whether to keep counters, and whether
+/// IDs are exhausted.
 struct Describer {
     make: Make,
     counters: bool,
@@ -159,7 +161,7 @@ impl Describer {
             || (!self.counters && COUNTERS.contains(&name.as_slice()))
     }
 
-    /// The value of a field; for what is pending, without the time of delivery.
+    /// Filters a field's value. Pending entries lose their delivery time.
     fn value(&self, name: &Reply, value: Reply) -> Reply {
         let is_pending = *name == Reply::Bulk(b"pending".to_vec());
         match value {
@@ -176,7 +178,7 @@ impl Describer {
     }
 }
 
-/// An entry with nothing at this place.
+/// Replaces the element at `index` with null.
 fn timeless(mut entry: Reply, place: usize) -> Reply {
     if let Reply::Array(fields) = &mut entry
         && fields.len() > place + 1

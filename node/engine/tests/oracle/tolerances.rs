@@ -1,8 +1,8 @@
-//! Where a reply may differ from that of a real server, and why.
+//! Known differences between the engine's replies and those of real servers.
 //!
-//! A rule names the command and the two replies. Either Redis itself has changed since, or the
-//! difference is ours: then the declaration of the command says so ([`Spec::differs`]), where
-//! `docs/commands.md` takes it from, and this test insists on it.
+//! Each rule lists its commands and a predicate on the two replies. A difference that is specific
+//! to Quoris must be declared in the command's spec ([`Spec::differs`]), from which the command
+//! reference is generated. A test enforces this.
 //!
 //! [`Spec::differs`]: quoris_engine::spec::Spec::differs
 
@@ -12,18 +12,18 @@ use super::scripted::unscripted;
 use crate::support::reply::Reply;
 use crate::support::server::Make;
 
-/// Whose change it is.
+/// The cause of a difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Because {
-    /// Redis 7.2 answers as we do, or a later release: 7.0 does not.
+    /// Redis 7.2 or later behaves like Quoris, but 7.0 does not.
     Since72,
-    /// Declared with the command.
+    /// Specific to Quoris and declared in the command's spec.
     Declared,
-    /// Valkey has gone another way than Redis, which we follow.
+    /// Valkey differs from Redis, and Quoris follows Redis.
     Valkey,
-    /// Redis leaves it open: its hash table or its compiler decides.
+    /// Unspecified in Redis: depends on its hash table or compiler.
     Open,
-    /// A slip of Redis 8.8, which Valkey shares.
+    /// A bug in Redis 8.8 that Valkey shares.
     Slip,
 }
 
@@ -40,15 +40,13 @@ impl Because {
 
 /// One deliberate difference.
 pub struct Tolerance {
-    /// The commands that it is about.
     pub commands: &'static [&'static str],
-    /// Whose it is.
     pub because: Because,
-    /// Whether it explains these replies.
+    /// Returns whether the rule explains the engine's and the real server's replies to a request.
     pub explains: fn(&Request, &Reply, &Reply) -> bool,
 }
 
-/// What Redis says to scripts, and Valkey instead.
+/// Pairs of script error texts: Redis's wording and Valkey's.
 const OF_VALKEY: [[&str; 2]; 8] = [
     ["Lua redis lib command arguments must", "Command arguments must"],
     ["args calling Redis command from script", "args calling command from script"],
@@ -63,13 +61,11 @@ const OF_VALKEY: [[&str; 2]; 8] = [
 const UNKNOWN_SUBCOMMAND: [&str; 2] =
     ["unknown subcommand 'abc'. Try OBJECT HELP.", "Unknown command called from script"];
 
-/// Commands that wait where there is nothing.
 const WAITING: &[&str] =
     &["blpop", "brpop", "blmove", "brpoplpush", "blmpop", "bzpopmin", "bzpopmax", "bzmpop"];
 
-/// All of them.
 pub const ALL: &[Tolerance] = &[
-    // 7.2 reads all arguments before it looks for the key.
+    // 7.2 parses all arguments before it looks up the key.
     Tolerance {
         commands: &["bitcount", "bitpos"],
         because: Because::Since72,
@@ -77,7 +73,7 @@ pub const ALL: &[Tolerance] = &[
             is_error(ours) && (matches!(theirs, Reply::Integer(-1..=0)) || is_error(theirs))
         },
     },
-    // 7.2 refuses a rank that cannot be negated, and Redis 8 such a count.
+    // 7.2 rejects a rank of `i64::MIN`, and Redis 8 such a count.
     Tolerance {
         commands: &["lpos", "lrem"],
         because: Because::Since72,
@@ -85,7 +81,7 @@ pub const ALL: &[Tolerance] = &[
             is_error(ours) && request.iter().any(|word| word == b"-9223372036854775808")
         },
     },
-    // 7.2 does not take a timeout that is too long for one that is negative.
+    // 7.0 reports an overflowing timeout as negative.
     Tolerance {
         commands: WAITING,
         because: Because::Since72,
@@ -93,7 +89,7 @@ pub const ALL: &[Tolerance] = &[
             says_otherwise(ours, theirs, ["timeout is negative", "timeout is out of range"])
         },
     },
-    // 7.2 lets scripts call what waits, without waiting.
+    // 7.2 allows blocking commands in scripts, where they do not block.
     Tolerance {
         commands: WAITING,
         because: Because::Since72,
@@ -104,7 +100,7 @@ pub const ALL: &[Tolerance] = &[
         because: Because::Since72,
         explains: |_, _, theirs| matches!(theirs, Reply::Error(text) if text.ends_with("with BLOCK option from scripts")),
     },
-    // 7.2 names the command in small letters.
+    // 7.2 prints the command name in lowercase.
     Tolerance {
         commands: &["xread", "xreadgroup"],
         because: Because::Since72,
@@ -114,7 +110,7 @@ pub const ALL: &[Tolerance] = &[
             )
         },
     },
-    // 7.0 looks at an error number that nobody set.
+    // 7.0 reads a stale `errno`.
     Tolerance {
         commands: &["xadd"],
         because: Because::Since72,
@@ -123,31 +119,31 @@ pub const ALL: &[Tolerance] = &[
             says(ours, "equal or smaller") && says(theirs, "too large to be stored")
         },
     },
-    // 7.2 does not let the last id fall behind an entry that was deleted.
+    // 7.2 rejects a last ID below that of a deleted entry.
     Tolerance {
         commands: &["xsetid"],
         because: Because::Since72,
         explains: |_, ours, _| matches!(ours, Reply::Error(text) if text.ends_with("than current max_deleted_entry_id")),
     },
-    // 7.2 knows WITHSCORE.
+    // 7.2 added `WITHSCORE`.
     Tolerance {
         commands: &["zrank", "zrevrank"],
         because: Because::Since72,
         explains: |request, _, theirs| request.len() > 3 && is_error(theirs),
     },
-    // Redis 8 wants cursors and weights to be numbers, and a count that can be negated.
+    // Redis 8 is stricter about cursors, weights and a count of `i64::MIN`.
     Tolerance {
         commands: &["scan", "sscan", "hscan", "zscan", "sort", "sort_ro", "lrem"],
         because: Because::Since72,
         explains: |_, ours, theirs| is_error(ours) != is_error(theirs),
     },
-    // Redis 8 takes no key that has expired for one without a type.
+    // Redis 8 does not match expired keys with `TYPE none`.
     Tolerance {
         commands: &["scan"],
         because: Because::Since72,
         explains: |request, _, _| request.iter().any(|word| is(word, "none")),
     },
-    // Redis 8 looks at the cursor before it looks at the key, and at the options before both.
+    // Redis 8 validates options, cursor and key in a different order.
     Tolerance {
         commands: &["scan", "sscan", "hscan", "zscan"],
         because: Because::Since72,
@@ -158,7 +154,7 @@ pub const ALL: &[Tolerance] = &[
                 )
         },
     },
-    // It has other words for two things.
+    // Two messages were reworded.
     Tolerance {
         commands: &["xinfo", "xgroup", "object", "script", "function"],
         because: Because::Since72,
@@ -174,7 +170,7 @@ pub const ALL: &[Tolerance] = &[
         because: Because::Declared,
         explains: |request, _, theirs| request.len() == 3 && is_error(theirs),
     },
-    // The longest string is short here, so that its limit is met.
+    // The maximum string length is small in these tests, so the repetition limit is reached.
     Tolerance {
         commands: &["mget", "hmget"],
         because: Because::Declared,
@@ -183,7 +179,7 @@ pub const ALL: &[Tolerance] = &[
             is_repeated && matches!(ours, Reply::Error(text) if text == "ERR value is out of range")
         },
     },
-    // It takes 32 bits of an index into a short list, and negates one that has no opposite.
+    // Redis truncates an index into a short list to 32 bits, and negates `i64::MIN`.
     Tolerance {
         commands: &["lset", "lindex", "linsert"],
         because: Because::Slip,
@@ -192,7 +188,7 @@ pub const ALL: &[Tolerance] = &[
             request.iter().filter_map(index).any(|index| i32::try_from(index).is_err())
         },
     },
-    // Of several functions that there are already, one is named.
+    // If several functions already exist, the error names an arbitrary one.
     Tolerance {
         commands: &["function"],
         because: Because::Open,
@@ -203,14 +199,14 @@ pub const ALL: &[Tolerance] = &[
             })
         },
     },
-    // What lies between members is open where scores differ. Redis looks at the first and the last one, and
-    // may find nothing.
+    // A lexicographic range is unspecified if scores differ. Redis checks the first and last member
+    // and may return nothing.
     Tolerance {
         commands: &["zlexcount"],
         because: Because::Open,
         explains: |_, _, theirs| *theirs == Reply::Integer(0),
     },
-    // Whether the logarithm of a negative number has a sign is the compiler's choice.
+    // The sign of the NaN from the logarithm of a negative number depends on the compiler.
     Tolerance {
         commands: &["eval", "eval_ro"],
         because: Because::Open,
@@ -218,7 +214,7 @@ pub const ALL: &[Tolerance] = &[
             ours.render().replace("-nan", "nan") == theirs.render().replace("-nan", "nan")
         },
     },
-    // Valkey does not call itself Redis, and says of a subcommand that it is unknown.
+    // Valkey's errors do not mention Redis, and it words the unknown subcommand error differently.
     Tolerance {
         commands: &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function"],
         because: Because::Valkey,
@@ -230,7 +226,7 @@ pub const ALL: &[Tolerance] = &[
             says == theirs.render().replace(unknown, valkey)
         },
     },
-    // Valkey takes another word for FIELDS, any time, and an option twice.
+    // Valkey accepts other keywords in place of `FIELDS`, any time value, and repeated options.
     Tolerance {
         commands: &[
             "httl",
@@ -249,8 +245,8 @@ pub const ALL: &[Tolerance] = &[
         because: Because::Valkey,
         explains: |_, ours, _| is_error(ours),
     },
-    // Valkey begins with the first member where LIMIT says to pass over fewer than none, and finds
-    // something else where scores differ in a range of members.
+    // Valkey treats a negative `LIMIT` offset as zero, and returns other members for a
+    // lexicographic range if scores differ.
     Tolerance {
         commands: &[
             "zrange",
@@ -270,7 +266,7 @@ pub const ALL: &[Tolerance] = &[
     Tolerance {
         commands: &["increx"],
         because: Because::Declared,
-        // A number that only a long double holds, sent or stored.
+        // The argument or stored value fits only in a `long double`.
         explains: |request, ours, theirs| {
             let is_refused = matches!(ours, Reply::Error(text) if text.ends_with("a valid float"));
             let stored =
@@ -283,7 +279,7 @@ pub const ALL: &[Tolerance] = &[
         because: Because::Declared,
         explains: |_, ours, theirs| match (ours, theirs) {
             (Reply::Array(ours), Reply::Array(theirs)) => {
-                // What was added is as rough as the sum.
+                // The applied increment has the same absolute error as the sum.
                 let sum = ours.first().and_then(number_in).unwrap_or_default().abs();
                 ours.iter().zip(theirs).all(|(ours, theirs)| {
                     match (number_in(ours), number_in(theirs)) {
@@ -301,7 +297,7 @@ pub const ALL: &[Tolerance] = &[
         explains: |request, ours, theirs| match (ours, theirs) {
             (Reply::Bulk(ours), Reply::Bulk(theirs)) => are_near(ours, theirs),
             (ours, Reply::Bulk(theirs)) => is_error(ours) && theirs.len() > 300,
-            // An addend that only a long double holds; the stored value is none at all.
+            // The increment fits only in a `long double`, and the stored value is not a number.
             (ours, theirs) => {
                 let addend = request.last().expect("a request has words");
                 is_error(ours) && is_error(theirs) && is_beyond_double(addend)
@@ -314,12 +310,12 @@ fn is_error(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(_))
 }
 
-/// Whether both say the same but for some words, which were changed.
+/// Returns whether the replies are equal after replacing `old` with `new` in the real server's.
 fn says_otherwise(ours: &Reply, theirs: &Reply, [old, new]: [&str; 2]) -> bool {
     ours.render() == theirs.render().replace(old, new)
 }
 
-/// Whether a word is a number too great for a double, and not said to be infinite.
+/// Returns whether the text is a finite number that overflows a double.
 fn is_beyond_double(word: &[u8]) -> bool {
     let number = std::str::from_utf8(word).ok().and_then(|word| word.parse::<f64>().ok());
     number.is_some_and(f64::is_infinite) && word.iter().any(u8::is_ascii_digit)
@@ -333,7 +329,7 @@ fn is_too_great(reply: &Reply) -> bool {
     }
 }
 
-/// The number that a reply is, unless it is an integer.
+/// Parses a bulk string or double reply as a number.
 fn number_in(reply: &Reply) -> Option<f64> {
     match reply {
         Reply::Bulk(text) => std::str::from_utf8(text).ok()?.parse().ok(),
@@ -342,7 +338,7 @@ fn number_in(reply: &Reply) -> Option<f64> {
     }
 }
 
-/// Whether both are numbers that differ by what a double loses.
+/// Returns whether both are numbers that agree within double precision.
 fn are_near(ours: &[u8], theirs: &[u8]) -> bool {
     let number = |text: &[u8]| -> Option<f64> { std::str::from_utf8(text).ok()?.parse().ok() };
     match (number(ours), number(theirs)) {
@@ -351,13 +347,13 @@ fn are_near(ours: &[u8], theirs: &[u8]) -> bool {
     }
 }
 
-/// Whether a difference is a deliberate one.
+/// Returns whether a difference is expected.
 pub fn tolerated(make: Make, request: &Request, ours: &Reply, theirs: &Reply) -> bool {
-    // What Valkey refuses and Redis does not, we take.
+    // Quoris follows Redis in accepting requests that Valkey rejects.
     if make == Make::Valkey9 && is_error(theirs) {
         return true;
     }
-    // A script has its own differences, and those of what it asks for.
+    // A scripted request gets the tolerances of both `EVAL` and the wrapped command.
     [request, &unscripted(request)].into_iter().any(|request| {
         ALL.iter().any(|rule| {
             rule.because.concerns(make)
@@ -373,7 +369,7 @@ fn every_difference_of_ours_is_declared_with_its_command() {
     for rule in ALL.iter().filter(|rule| rule.because == Because::Declared) {
         for name in rule.commands {
             let (_, command) = session.engine.table().find(name.as_bytes()).expect("a command");
-            assert!(!command.spec.differs.is_empty(), "{name} does not say what differs");
+            assert!(!command.spec.differs.is_empty(), "{name} does not declare its difference from Redis");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Makes requests for any command from its declaration.
+//! Generates random requests for any command from its spec.
 
 use quoris_engine::spec::{Arg, ArgKind};
 use quoris_engine::{Command, Rng, Run};
 
-/// Few keys and members, so that commands meet each other's values.
+/// A small set of keys, so that commands operate on each other's values.
 const KEYS: [&str; 7] = ["a", "b", "c", "{t}d", "{t}e", "f", "g"];
 const TEXTS: [&str; 10] = [
     "x",
@@ -18,15 +18,15 @@ const TEXTS: [&str; 10] = [
     "inf",
 ];
 const INTEGERS: [&str; 9] = ["0", "1", "2", "3", "-1", "-2", "10", "100", "5000"];
-/// Everything, keys of the elements that are called like keys, and what only `SORT` understands.
+/// Glob patterns, and the `BY` and `GET` patterns of `SORT`.
 const PATTERNS: [&str; 5] = ["*", "*", "*->x", "#", "[a-c]*"];
-/// Ids of streams, so that commands meet each other's entries, and what may stand in their place.
+/// A small set of stream IDs and special ID arguments.
 const IDS: [&str; 12] =
     ["1-1", "1-2", "2", "3-0", "5-*", "*", "1700000000000-0", "0", "$", "-", "+", "(2"];
 const GROUPS: [&str; 2] = ["g", "h"];
 const DOUBLES: [&str; 6] = ["0", "1", "-1.5", "2.25", "1e10", "(3"];
 
-/// The words of a request for `command`, most of the time a valid one.
+/// Generates the arguments of a request for `command`. Most requests are valid.
 pub fn request(command: &Command, subcommand_of: Option<&str>, rng: &mut Rng) -> Vec<String> {
     let mut words: Vec<String> = subcommand_of.into_iter().map(String::from).collect();
     words.push(command.spec.name.into());
@@ -47,7 +47,7 @@ fn append(arg: &Arg, counted: bool, rng: &mut Rng, words: &mut Vec<String>) {
         return;
     }
     let times = if arg.multiple { 1 + rng.below(3) } else { 1 };
-    // A count is followed by as many keys or fields.
+    // Make a preceding `num*` argument match the number of repetitions.
     if arg.multiple && counted {
         *words.last_mut().expect("the count") = times.to_string();
     }
@@ -72,7 +72,7 @@ fn append(arg: &Arg, counted: bool, rng: &mut Rng, words: &mut Vec<String>) {
     }
 }
 
-/// The texts for arguments of a name.
+/// Returns the candidate values for a string argument with this name.
 fn texts(name: &str) -> &'static [&'static str] {
     match name {
         "id" | "start" | "end" | "last-id" | "lastid" | "max-deleted-id" | "threshold" => &IDS,
@@ -82,8 +82,8 @@ fn texts(name: &str) -> &'static [&'static str] {
     }
 }
 
-/// All commands that an engine runs, subcommands with the name of their container; those that
-/// would only wipe everything are left out.
+/// Returns all engine commands, with the container name for subcommands. Excludes those that flush
+/// the keyspace or reset the replication stream.
 pub fn commands(engine: &quoris_engine::Engine) -> Vec<(Option<&'static str>, &'static Command)> {
     let mut found = Vec::new();
     for command in engine.table().iter() {

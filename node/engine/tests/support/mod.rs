@@ -1,6 +1,6 @@
-//! What the engine's tests share: an engine that answers commands typed as text.
+//! Shared support code for the engine's integration tests.
 
-#![allow(dead_code, reason = "every test binary uses its own part of this")]
+#![allow(dead_code, reason = "each test binary uses only part of this module")]
 
 pub mod generate;
 pub mod payload;

@@ -1,4 +1,4 @@
-//! Tables of commands in Markdown, made from their declarations.
+//! Generates Markdown command tables from command specs.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ pub struct Named {
     pub command: &'static Command,
 }
 
-/// All that clients can call of these commands, subcommands among them, by name.
+/// Returns all commands and subcommands that clients can call, sorted by name.
 pub fn named(commands: impl Iterator<Item = &'static Command>) -> Vec<Named> {
     let mut all = Vec::new();
     for command in commands {
@@ -30,7 +30,7 @@ pub fn named(commands: impl Iterator<Item = &'static Command>) -> Vec<Named> {
     all
 }
 
-/// An introduction, and a table for each group that has commands.
+/// Renders the introduction and one table per non-empty group.
 pub fn markdown(introduction: &str, groups: &[(Group, &str)], all: &[Named]) -> String {
     let mut page = String::from(introduction);
     for (group, title) in groups {
@@ -39,14 +39,14 @@ pub fn markdown(introduction: &str, groups: &[(Group, &str)], all: &[Named]) -> 
             continue;
         }
         let _ = write!(page, "\n## {title}\n\n");
-        page.push_str("| command | since | cost | what it does | what differs |\n");
+        page.push_str("| Command | Since | Complexity | Description | Differences from Redis |\n");
         page.push_str("|---|---|---|---|---|\n");
         members.for_each(|named| page.push_str(&row(named)));
     }
     page
 }
 
-/// Compares a page below `docs/` with what is kept there, or replaces it where
+/// Compares a generated page with the checked-in file, or overwrites the file if
 /// `UPDATE_GOLDENFILES` is set.
 pub fn check(path: &str, page: &str) {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
@@ -73,12 +73,12 @@ fn row(named: &Named) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
-/// A word as one types it.
+/// Shows an empty token as `""`.
 fn spelt(word: &str) -> &str {
     if word.is_empty() { "\"\"" } else { word }
 }
 
-/// An argument as a person would write it: `[EX seconds | PX milliseconds]`.
+/// Formats an argument in the syntax of the Redis documentation: `[EX seconds | PX milliseconds]`.
 fn grammar(argument: &Arg) -> String {
     let inner =
         |separator: &str| argument.children.iter().map(grammar).collect::<Vec<_>>().join(separator);

@@ -1,10 +1,8 @@
-//! The frame around a value in the payload of `DUMP`: behind it, the version of the format in two
-//! bytes and a checksum in eight.
+//! The footer of a `DUMP` payload: a two-byte RDB version and an eight-byte checksum.
 
-/// Bytes behind the value.
 pub const FOOTER_BYTES: usize = 10;
 
-/// A value with its version and the right checksum.
+/// Appends the version and a valid checksum to a serialized value.
 pub fn sealed(mut value: Vec<u8>, version: u16) -> Vec<u8> {
     value.extend_from_slice(&version.to_le_bytes());
     let sum = crc64(&value);
@@ -12,7 +10,7 @@ pub fn sealed(mut value: Vec<u8>, version: u16) -> Vec<u8> {
     value
 }
 
-/// CRC-64 with the polynomial of Jones, bit by bit.
+/// Bitwise CRC-64/Jones.
 fn crc64(bytes: &[u8]) -> u64 {
     const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
     bytes.iter().fold(0, |sum, &byte| {

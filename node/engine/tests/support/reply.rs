@@ -21,8 +21,8 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// Decodes one reply and returns what follows it. Panics on anything malformed, which makes
-    /// every script a test of the writer too.
+    /// Decodes one reply and returns it with the remaining bytes. Panics on malformed input, so
+    /// every script also tests the reply writer.
     pub fn decode(bytes: &[u8]) -> (Reply, &[u8]) {
         let end = bytes.windows(2).position(|pair| pair == b"\r\n").expect("a complete line");
         // An error may quote any bytes of the request.
@@ -62,7 +62,7 @@ impl Reply {
         }
     }
 
-    /// The same reply with the elements of its outermost aggregate in ascending order.
+    /// Sorts the elements of the outermost aggregate.
     #[must_use]
     pub fn sorted(mut self) -> Reply {
         match &mut self {
@@ -73,7 +73,7 @@ impl Reply {
         self
     }
 
-    /// As `redis-cli` prints it on a terminal, ending with a line break.
+    /// Formats the reply as `redis-cli` does on a terminal, with a trailing newline.
     pub fn render(&self) -> String {
         let mut out = String::new();
         self.render_into(&mut out, "");
@@ -96,7 +96,7 @@ impl Reply {
             Reply::Push(elements) => return list(out, indent, elements, ')', "(empty push)"),
             Reply::Map(pairs) => return map(out, indent, pairs),
         }
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
     }
 }
 
@@ -120,7 +120,7 @@ fn list(out: &mut String, indent: &str, elements: &[Reply], mark: char, empty: &
     let inner = format!("{indent}{}", " ".repeat(width + 2));
     for (at, element) in elements.iter().enumerate() {
         let lead = if at == 0 { "" } else { indent };
-        write!(out, "{lead}{:>width$}{mark} ", at + 1).expect("a string takes everything");
+        write!(out, "{lead}{:>width$}{mark} ", at + 1).expect("writing to a String cannot fail");
         element.render_into(out, &inner);
     }
 }
@@ -136,7 +136,7 @@ fn map(out: &mut String, indent: &str, pairs: &[(Reply, Reply)]) {
         let lead = if at == 0 { "" } else { indent };
         let name = name.render();
         write!(out, "{lead}{:>width$}# {} => ", at + 1, name.trim_end())
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
         value.render_into(out, &inner);
     }
 }
@@ -154,7 +154,7 @@ pub fn quote(bytes: &[u8]) -> String {
             0x07 => out.push_str("\\a"),
             0x08 => out.push_str("\\b"),
             0x20..=0x7e => out.push(char::from(byte)),
-            _ => write!(out, "\\x{byte:02x}").expect("a string takes everything"),
+            _ => write!(out, "\\x{byte:02x}").expect("writing to a String cannot fail"),
         }
     }
     out.push('"');

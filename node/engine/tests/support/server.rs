@@ -1,4 +1,4 @@
-//! A real server behind a Unix socket of its own, stopped when dropped.
+//! Runs a real Redis or Valkey server on a private Unix socket.
 
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -12,7 +12,7 @@ use super::reply::{Reply, quote};
 /// Where `make tools` puts the newer servers.
 const FETCHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/oracles");
 
-/// A server that ours is compared with.
+/// A server product and version to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Make {
     /// Debian's redis-server, 7.0.15.
@@ -24,7 +24,6 @@ pub enum Make {
 }
 
 impl Make {
-    /// All of them.
     pub const ALL: [Make; 3] = [Make::Redis7, Make::Redis8, Make::Valkey9];
 
     fn program(self) -> PathBuf {
@@ -35,13 +34,13 @@ impl Make {
         }
     }
 
-    /// Whether it has to be there: `CI=true` says so of what Debian has.
+    /// Returns whether a missing server is an error. With `CI=true`, Debian's Redis is required.
     fn is_required(self) -> bool {
         self == Make::Redis7 && std::env::var("CI").is_ok_and(|value| value == "true")
     }
 }
 
-/// A running server with a folder of its own, stopped when dropped.
+/// A running server with its own directory. Dropping it kills the server.
 pub struct Server {
     process: Child,
     /// Kept open, because the server writes its log there.
@@ -51,8 +50,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server, on a file if there is one. `None`, and a word about it, where it is not
-    /// installed.
+    /// Starts a server, loading `file` as its RDB file if given. Prints a notice and returns `None`
+    /// if the server is not installed.
     pub fn start(make: Make, settings: &[&str], file: Option<&[u8]>) -> Option<Server> {
         let dir = tempfile(make);
         std::fs::create_dir_all(&dir).expect("a temporary folder can be made");
@@ -90,7 +89,7 @@ impl Server {
         self.all(&[words]).pop().expect("one reply for each command")
     }
 
-    /// Sends several commands at once and returns their replies.
+    /// Pipelines several commands and returns their replies.
     pub fn all<W: AsRef<[u8]>>(&mut self, commands: &[impl AsRef<[W]>]) -> Vec<Reply> {
         let mut request = Vec::new();
         for words in commands {
@@ -111,14 +110,14 @@ impl Server {
         replies
     }
 
-    /// The file that it writes of everything.
+    /// Runs `SAVE` and returns the RDB file.
     pub fn save(&mut self) -> Vec<u8> {
         assert_eq!(self.words(&["SAVE"]), Reply::Simple("OK".into()));
         std::fs::read(self.dir.join("dump.rdb")).expect("SAVE writes it")
     }
 }
 
-/// What was sent, for whoever has to find out why it ended the server.
+/// Formats the commands for the failure message when the server closes the connection.
 fn typed<W: AsRef<[u8]>>(commands: &[impl AsRef<[W]>]) -> String {
     let line = |words: &[W]| {
         words.iter().map(|word| quote(word.as_ref())).collect::<Vec<String>>().join(" ")
@@ -126,7 +125,7 @@ fn typed<W: AsRef<[u8]>>(commands: &[impl AsRef<[W]>]) -> String {
     commands.iter().map(|words| line(words.as_ref())).collect::<Vec<String>>().join("\n")
 }
 
-/// A name that no other server of this process has.
+/// Returns a unique temporary directory path.
 fn tempfile(make: Make) -> PathBuf {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static STARTED: AtomicUsize = AtomicUsize::new(0);

@@ -1,4 +1,4 @@
-//! A client of one engine: runs a line as a node would, and returns the reply.
+//! A test client that runs commands on one engine the way a node does.
 
 use quoris_engine::effects::Effect;
 use quoris_engine::{Args, Engine, Interests, ReadAt, Run, Seeds, Settings, Stamp, VERSION};
@@ -7,8 +7,7 @@ use quoris_script::LuaHost;
 
 use super::reply::{Reply, quote};
 
-/// The budget of the scripts of a session: enough for all of them, and soon used up by one that never
-/// ends.
+/// The script step budget: enough for every test script, but quickly exhausted by an infinite loop.
 const STEPS: u32 = 100_000_000;
 
 /// The time at which every session begins, in milliseconds since the Unix epoch.
@@ -16,25 +15,23 @@ pub const START_MS: u64 = 1_700_000_000_000;
 
 /// One client and the engine that it talks to.
 pub struct Session {
-    /// The engine.
     pub engine: Engine,
     /// The selected database.
     pub db: u16,
     /// The clock.
     pub now_ms: u64,
-    /// The seed of the next entry.
+    /// The random seed of the next entry.
     pub seed: u64,
-    /// What its replicas are said to know.
+    /// The engine version at which entries are applied.
     pub version: u32,
-    /// What the client speaks.
     pub protocol: Protocol,
-    /// Which effects are asked for.
+    /// The effects to collect.
     pub interests: Interests,
     /// Whether effects are shown beneath the reply.
     pub show_effects: bool,
-    /// How many big things the last command removed.
+    /// Number of values that the last write returned for lazy freeing.
     pub garbage: usize,
-    /// What was told to replicas of another kind.
+    /// The accumulated replication stream for Redis replicas.
     pub told: Vec<u8>,
     /// The budget of each write and the limit of each reply to a read, in bytes.
     pub limit: Option<usize>,
@@ -60,18 +57,20 @@ impl Session {
         }
     }
 
-    /// Replaces the engine by one that was restored from its snapshot.
+    /// Replaces the engine with one restored from its snapshot, and checks that the state is
+    /// unchanged.
     pub fn restart(&mut self) {
         let snapshot = self.engine.snapshot();
         let digest = self.engine.digest();
         let mut restored = Engine::restore(&snapshot).expect("an engine's own snapshot");
         restored.set_script_host(Box::new(LuaHost::new().with_budget(STEPS)));
         self.engine = restored;
-        assert_eq!(self.engine.digest(), digest, "a restored engine equals the one before");
-        assert_eq!(self.engine.snapshot().len(), snapshot.len(), "and writes as much");
+        assert_eq!(self.engine.digest(), digest, "the restored engine has the same digest");
+        assert_eq!(self.engine.snapshot().len(), snapshot.len(), "the restored engine has the same snapshot size");
     }
 
-    /// Runs a line; `sorted` puts the elements of the reply in order.
+    /// Runs a command line or `@` directive and returns the rendered reply. `sorted` sorts the
+    /// reply's elements.
     pub fn line(&mut self, line: &str, sorted: bool) -> String {
         let (mut spans, mut words) = (Vec::new(), Vec::new());
         split_words(line.as_bytes(), &mut spans, &mut words).expect("balanced quotes");
@@ -89,7 +88,7 @@ impl Session {
         out
     }
 
-    /// Runs a command given as words.
+    /// Runs a command given as a list of arguments.
     pub fn words(&mut self, command: &[&[u8]]) -> Reply {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for word in command {
@@ -117,7 +116,7 @@ impl Session {
                     let mut writer = writer.with_limit(self.limit.unwrap_or(usize::MAX));
                     let Session { db, now_ms, seed, .. } = *self;
                     let at = ReadAt { db, now_ms, expiry_ms: now_ms, seed, touches: true };
-                    // The error is the reply.
+                    // The error has already been written as the reply.
                     let _ = self.engine.read(at, command, args, &mut writer);
                 }
                 Run::Write(_) => {
@@ -131,7 +130,7 @@ impl Session {
                         quoris_resp::encode_command(&mut payload, words.into_iter());
                         assert_eq!(applying.run_payload(&payload), Ok(0));
                     }
-                    // The error is the reply.
+                    // The error has already been written as the reply.
                     let _ = applying.run(self.db, command, args, &mut writer);
                     let mut finished = applying.finish();
                     self.told.append(&mut finished.told.take());

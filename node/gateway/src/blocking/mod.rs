@@ -1,25 +1,26 @@
-//! Clients that wait for something to appear in a key: `BLPOP` and its siblings, `XREAD`, `XREADGROUP`.
+//! Clients blocked on keys: `BLPOP` and related commands, `XREAD` and `XREADGROUP`.
 //!
 //! ```text
-//! the request     joins a batch like any write: the first attempt
-//! found nothing   the session waits, in the queue of each of its keys
-//! a push          joins a batch; attempts for the first waiters join directly behind it
-//! the entry       is applied: who got what is the same on every replica, and after a failover
+//! the request     joins a batch like any write; this is the first attempt
+//! nothing found   the session blocks and is queued on each of its keys
+//! a push          joins a batch; attempts for the first waiters are added right after it
+//! the entry       is applied; the result is the same on every replica and after a failover
 //! ```
 //!
-//! An attempt is an ordinary command in the log, `BLPOP key 0` for one of the waiter's keys. So a
-//! pop for a waiting client has one outcome that all replicas share, and nothing is popped for a
-//! client that has gone or whose time is over when the attempt would be proposed. An attempt that
-//! finds nothing, because somebody was faster or the push had failed, leaves the waiter in its
-//! place. Each waiter has one attempt under way at most, since the first may serve it.
+//! An attempt is an ordinary command in the log, such as `BLPOP key 0` for one of the waiter's
+//! keys. A pop for a blocked client therefore has the same outcome on all replicas, and nothing is
+//! popped for a client that has disconnected or timed out by the time the attempt would be
+//! proposed. If an attempt finds nothing, because another client was faster or the push failed, the
+//! waiter keeps its position in the queue. Each waiter has at most one attempt in flight, since
+//! that attempt may serve it.
 //!
-//! Which writes may serve a waiter shows in their declarations. For all others, and for elements
-//! left over, a key that an entry has touched is looked at when the entry has been applied.
+//! Command declarations state which writes can serve a waiter. For all other writes, and for
+//! leftover elements, the keys that an entry touched are checked after it is applied.
 //!
-//! Those who read streams wait in the same queues; [`streams`] says what is different for them.
+//! Stream readers use the same queues; [`streams`] describes the differences.
 //!
-//! While an attempt is under way, a timeout, `CLIENT UNBLOCK` or the loss of the slot have to wait
-//! for its outcome: the client may have been served.
+//! While an attempt is in flight, a timeout, `CLIENT UNBLOCK` or the loss of the slot must wait for
+//! its outcome, because the client may have been served.
 
 mod queues;
 mod serve;

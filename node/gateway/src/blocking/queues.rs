@@ -1,4 +1,4 @@
-//! Who waits for which key, since when, and until when.
+//! Per-key FIFO queues of blocked clients, and their timeouts.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,32 +12,31 @@ use super::{End, Wait, Waiter};
 use crate::gateway::{Audience, Gateway};
 use crate::session::{Ending, Hold, Session};
 
-/// The waiters for one key, by database and in the order in which they came.
+/// The waiters on one key, ordered by database and arrival.
 type Queue = BTreeMap<(u16, u64), Rc<Session>>;
 
-/// Everybody who waits.
+/// All blocked clients of the node.
 #[derive(Default)]
 pub(crate) struct Queues {
     by_key: RefCell<BTreeMap<Box<[u8]>, Queue>>,
     deadlines: RefCell<BTreeMap<(Instant, u64), Rc<Session>>>,
-    /// Sessions that wait.
+    /// Number of blocked sessions.
     waiting: Cell<usize>,
-    /// Sessions whose first attempt is under way.
+    /// Number of sessions whose first attempt is in flight.
     trying: Cell<usize>,
     last_place: Cell<u64>,
-    /// Keys that a waiter has to be looked for once the entry has been applied.
+    /// Keys whose waiters must be checked after the current entry is applied.
     pub(super) ready: RefCell<Vec<(u16, Vec<u8>)>>,
     alarm: Notify,
 }
 
 impl Queues {
-    /// Whether nobody waits.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.get() == 0
     }
 
-    /// Whether somebody waits for what only the shard's leader can give.
+    /// Whether any blocked client can only be served by the shard's leader.
     pub(crate) fn need_leader(&self) -> bool {
         let needs = |session: &Rc<Session>| {
             session.wait.borrow().waiter().is_some_and(|waiter| !waiter.is_readonly)
@@ -45,13 +44,13 @@ impl Queues {
         self.trying.get() > 0 || self.sessions().iter().any(needs)
     }
 
-    /// How many sessions wait that will not do so for ever.
+    /// Returns the number of blocked sessions that have a timeout.
     pub(crate) fn timeouts(&self) -> usize {
         self.deadlines.borrow().len()
     }
 
-    /// How many keys are waited for; if `by_groups`, only those that consumers of groups wait for:
-    /// they hear of it when such a key is deleted.
+    /// Returns the number of keys with waiters. With `consumers_only`, counts only keys that
+    /// `XREADGROUP` clients wait on; those clients are unblocked when the key is deleted.
     pub(crate) fn len(&self, by_groups: bool) -> usize {
         let is_of_group = |session: &Session| {
             let wait = session.wait.borrow();
@@ -68,8 +67,8 @@ impl Queues {
         count
     }
 
-    /// The first `most` sessions that wait for a key, with a command of `group` if one is given,
-    /// and may be served with as many elements.
+    /// Returns up to `limit` of the first waiters on `key` that `limit` elements can serve. If
+    /// `group` is given, only waiters whose command is in that group qualify.
     pub(super) fn first(
         &self,
         db: u16,
@@ -86,7 +85,7 @@ impl Queues {
         first
     }
 
-    /// Shows those who wait for a key and may be served, in their order, while `visit` says true.
+    /// Calls `visit` for each servable waiter on `key`, in order, until it returns `false`.
     pub(super) fn visit(
         &self,
         db: u16,
@@ -104,7 +103,7 @@ impl Queues {
         }
     }
 
-    /// The keys that somebody waits for, with their databases.
+    /// Returns the database and name of every key that has waiters.
     pub(super) fn keys(&self) -> Vec<(u16, Vec<u8>)> {
         let by_key = self.by_key.borrow();
         let mut keys: Vec<(u16, Vec<u8>)> = by_key
@@ -129,7 +128,7 @@ impl Queues {
             if !by_key.contains_key(key) {
                 by_key.insert(key.into(), Queue::new());
             }
-            let queue = by_key.get_mut(key).expect("it has just been made");
+            let queue = by_key.get_mut(key).expect("the queue was just inserted");
             queue.insert((waiter.db, waiter.place), Rc::clone(session));
         }
         if let Some(deadline) = waiter.deadline {
@@ -159,7 +158,7 @@ impl Queues {
         self.waiting.set(self.waiting.get() - 1);
     }
 
-    /// Takes those out whose time is over at `now`.
+    /// Removes and returns the sessions whose deadline has passed at `now`.
     fn overdue(&self, now: Instant) -> Vec<Rc<Session>> {
         let mut deadlines = self.deadlines.borrow_mut();
         let later = deadlines.split_off(&(now, u64::MAX));
@@ -171,20 +170,22 @@ impl Queues {
     }
 }
 
-/// Whether a session that waits is still there, and has no attempt under way that may serve it.
+/// Whether a blocked session is still connected, is not about to be unblocked, and has no attempt
+/// in flight.
 fn may_be_served(session: &Session, waiter: &Waiter) -> bool {
     !waiter.is_tried && waiter.end.is_none() && session.ending() == Ending::Open
 }
 
 impl Gateway {
-    /// A request that can wait has joined a batch.
+    /// Records that the session's blocking command has joined a batch.
     pub(crate) fn begin_to_try(&self, session: &Session) {
         *session.wait.borrow_mut() = Wait::Trying(None);
         self.queues.trying.set(self.queues.trying.get() + 1);
         self.follow_waiters();
     }
 
-    /// The batch is over. Returns what has ended the wait before it began, if anything.
+    /// Ends the first attempt. Returns the reason if the client was unblocked while it was in
+    /// flight.
     pub(crate) fn end_of_try(&self, session: &Session) -> Option<End> {
         let end = match &mut *session.wait.borrow_mut() {
             Wait::Trying(end) => end.take(),
@@ -196,7 +197,8 @@ impl Gateway {
         end
     }
 
-    /// A request has found nothing and waits, unless `early_end` has ended that already.
+    /// Blocks a client whose first attempt found nothing. If `early_end` is set, unblocks it again
+    /// immediately.
     pub(crate) fn let_wait(
         &self,
         session: &Rc<Session>,
@@ -217,7 +219,7 @@ impl Gateway {
         session.resume();
     }
 
-    /// The session waits no longer, whatever the reason.
+    /// Removes the session from all key queues without replying.
     pub(crate) fn leave_queues(&self, session: &Session) {
         self.end_of_try(session);
         let Wait::Waiting(waiter) = session.wait.take() else { return };
@@ -225,8 +227,8 @@ impl Gateway {
         self.follow_waiters();
     }
 
-    /// Ends a wait without serving it, or as soon as it is known whether it has been served. False
-    /// if the session does not wait.
+    /// Unblocks a client without serving it. If an attempt is in flight, this takes effect only if
+    /// the attempt finds nothing. Returns `false` if the client is not blocked.
     pub(crate) fn end_wait(&self, session: &Rc<Session>, end: End) -> bool {
         match &mut *session.wait.borrow_mut() {
             Wait::Waiting(waiter) if waiter.is_tried => {
@@ -254,7 +256,7 @@ impl Gateway {
         true
     }
 
-    /// The session has its reply and goes on.
+    /// Resumes a blocked client whose reply has been written.
     pub(crate) fn served(&self, session: &Rc<Session>) {
         self.leave_queues(session);
         if session.hold() == Hold::Blocked {
@@ -264,7 +266,7 @@ impl Gateway {
         self.flusher.mark(session);
     }
 
-    /// Ends the waits for which `end` says how.
+    /// Unblocks every client for which `end` returns a reason.
     pub(crate) fn end_waits(&self, end: impl Fn(&Session, &Waiter) -> Option<End>) {
         for session in self.queues.sessions() {
             let end = session.wait.borrow().waiter().and_then(|waiter| end(&session, waiter));
@@ -280,7 +282,7 @@ impl Gateway {
     }
 }
 
-/// Ends waits whose time is over, until it is dropped.
+/// Unblocks clients when they time out. Runs until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     let queues = &gateway.queues;
     loop {

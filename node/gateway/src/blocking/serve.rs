@@ -1,4 +1,4 @@
-//! Proposing attempts to serve those who wait.
+//! Schedules the attempts that serve blocked clients.
 
 use std::rc::Rc;
 
@@ -15,7 +15,8 @@ use crate::session::Session;
 use crate::turn::{Batch, Kind, Request, spans_of};
 
 impl Gateway {
-    /// Adds attempts for those whom the items of the turn's batch from `first` on may serve.
+    /// Adds attempts for the waiters that the open batch's items from index `first` onward may
+    /// serve.
     pub(crate) fn try_behind(&self, first: usize) {
         if self.queues.is_empty() {
             return;
@@ -39,14 +40,16 @@ impl Gateway {
         }
     }
 
-    /// Adds attempts for the first who wait for a key: of a group, and so many. True if there were any.
+    /// Adds attempts for the first waiters on `key`, limited by command group and count. Returns
+    /// `true` if it added any.
     fn try_first(&self, db: u16, key: &[u8], most: (Option<Group>, usize)) -> bool {
         let waiting = self.queues.first(db, key, most);
         waiting.iter().for_each(|session| self.attempt(session, key));
         !waiting.is_empty()
     }
 
-    /// Adds an attempt for one who waits for a key. It reads only, if that is what the client asks.
+    /// Adds an attempt for one waiter on `key` to the open batch. For `XREAD` it is a read and is
+    /// not logged.
     pub(super) fn attempt(&self, session: &Rc<Session>, key: &[u8]) {
         let mut wait = session.wait.borrow_mut();
         let Some(waiter) = wait.waiter_mut() else { return };
@@ -69,13 +72,13 @@ impl Gateway {
         join(&mut self.turn.borrow_mut(), session, &request);
     }
 
-    /// An attempt has found nothing or has not been made: the session stays where it is.
+    /// Handles an attempt that found nothing or did not run. The waiter keeps its queue position.
     pub(crate) fn not_served(&self, session: &Rc<Session>) {
         let end = match session.wait.borrow_mut().waiter_mut() {
             None => return,
             Some(waiter) => {
                 waiter.is_tried = false;
-                // What came to its other keys meanwhile was not tried for it.
+                // Writes to its other keys were ignored while the attempt was in flight.
                 let keys = waiter.keys().map(|key| (waiter.db, key.to_vec()));
                 self.queues.ready.borrow_mut().extend(keys);
                 waiter.end.take()
@@ -86,20 +89,20 @@ impl Gateway {
         }
     }
 
-    /// An entry has changed a key that somebody may wait for.
+    /// Marks a key that an entry changed for a check of its waiters.
     pub(crate) fn waited_key_touched(&self, db: u16, key: Vec<u8>) {
         if !self.queues.is_empty() {
             self.queues.ready.borrow_mut().push((db, key));
         }
     }
 
-    /// An entry has exchanged databases, or a snapshot everything.
+    /// Marks all keys with waiters for a check, for example after `SWAPDB` or a snapshot install.
     pub(crate) fn waited_databases_changed(&self) {
         let keys = self.queues.keys();
         self.queues.ready.borrow_mut().extend(keys);
     }
 
-    /// Tries to serve those who wait for keys that have something in them after all.
+    /// Serves or schedules attempts for the waiters on keys that were signaled as ready.
     pub(crate) fn try_ready(&self) {
         let mut ready = self.queues.ready.take();
         if ready.is_empty() {
@@ -123,7 +126,7 @@ impl Gateway {
         }
     }
 
-    /// Another topology or another leader is in force: those whose slot is elsewhere now are told so.
+    /// Redirects blocked clients whose slot is served elsewhere after a topology or leader change.
     pub(crate) fn redirect_waiters(&self) {
         if self.queues.is_empty() {
             return;
@@ -146,16 +149,16 @@ impl Gateway {
     }
 }
 
-/// The group of a command that adds elements of its own group only.
+/// Returns the command's group if it can only add elements of that group's type.
 fn pushed_group(entry: &Entry) -> Option<Group> {
     let group = entry.command.spec.group;
     matches!(group, Group::List | Group::SortedSet | Group::Stream).then_some(group)
 }
 
-/// Calls `visit` with the keys that a command may add to, and how many waiters that may serve.
+/// Calls `visit` with each key that the command may add to and the number of waiters it may serve.
 fn served_keys<'a>(entry: &Entry, args: &Args<'a>, mut visit: impl FnMut(&'a [u8], usize)) {
     let pushes = pushed_group(entry).is_some();
-    // What other commands on streams change shows when they have been applied.
+    // Other stream commands are handled through their effects after they are applied.
     if entry.command.spec.group == Group::Stream && entry.command.spec.name != "xadd" {
         return;
     }
@@ -165,7 +168,7 @@ fn served_keys<'a>(entry: &Entry, args: &Args<'a>, mut visit: impl FnMut(&'a [u8
             continue;
         }
         words.clear();
-        // A request that does not fit fails in the handler, and adds nothing.
+        // A malformed command fails in its handler and adds nothing.
         if spec.find_in(args.len(), |word| args.get(word), &mut words).is_err() {
             continue;
         }

@@ -1,15 +1,14 @@
-//! Those who wait for entries of streams.
+//! Clients blocked on streams.
 //!
-//! `XREAD` takes nothing away, so a new entry serves everybody who waits for it. It is no part of
-//! the log either: behind an `XADD` it rides along in the batch, and a key that was touched in any
-//! other way is read when that has been applied. On a follower the latter is all there is, for
-//! clients that have said `READONLY`.
+//! `XREAD` consumes nothing, so one new entry serves all of its waiters, and it is not logged.
+//! After an `XADD` it is added to the same batch as a read. A key changed in any other way is read
+//! after the change is applied. Followers only use the second path, for `READONLY` clients.
 //!
-//! `XREADGROUP` writes down who has got what. It is an attempt like a pop, and of the consumers of
-//! one group as many try as there may be entries for, in the order in which they came. It also has
-//! an answer when the group is no longer there.
+//! `XREADGROUP` records deliveries, so it is a logged attempt like a pop. Within a consumer group,
+//! as many consumers get an attempt as there may be entries, in arrival order. A consumer is also
+//! answered when its group no longer exists.
 //!
-//! `$` and `>` mean what they mean where the request stands in the log.
+//! `$` and `>` are resolved at the request's position in the log.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,14 +23,14 @@ use crate::observe::Ran;
 use crate::session::Session;
 use crate::tally::Tally;
 
-/// Whether a reply to `XREAD` is that there is nothing.
+/// Whether an `XREAD` reply is the RESP2 or RESP3 null.
 pub(crate) fn is_nothing(reply: &[u8]) -> bool {
     matches!(reply, b"*-1\r\n" | b"_\r\n")
 }
 
 impl Gateway {
-    /// Adds attempts for those whom one more entry of a stream may serve: everybody who only reads,
-    /// and the first consumer of each group.
+    /// Adds attempts for the waiters that one new stream entry may serve: all `XREAD` clients and
+    /// the first consumer of each group.
     pub(super) fn try_readers(&self, db: u16, key: &[u8]) {
         let mut chosen = self.readers(db, key);
         let consumers = self.consumers(db, key);
@@ -39,7 +38,7 @@ impl Gateway {
         chosen.iter().for_each(|session| self.attempt(session, key));
     }
 
-    /// Adds attempts for those consumers for whom there is something at a key. True if there were
+    /// Adds attempts for the consumers that can be answered from `key`. Returns `true` if it added
     /// any.
     pub(super) fn try_consumers(&self, db: u16, key: &[u8]) -> bool {
         let mut has_tried = false;
@@ -53,7 +52,7 @@ impl Gateway {
         has_tried
     }
 
-    /// Answers those who only read a stream that has something for them.
+    /// Replies to the `XREAD` waiters on `key` that have new entries.
     pub(super) fn serve_readers(&self, db: u16, key: &[u8]) {
         for session in self.readers(db, key) {
             let reply =
@@ -65,7 +64,7 @@ impl Gateway {
         }
     }
 
-    /// What there is to read for one who waits, if anything.
+    /// Runs a waiter's `XREAD` and returns the reply, unless it is null or an error.
     fn look(&self, session: &Rc<Session>, waiter: &Waiter) -> Option<Vec<u8>> {
         let (entry, args) = (self.registry.entry(waiter.number), waiter.args());
         let now = Instant::now();
@@ -84,7 +83,7 @@ impl Gateway {
         Some(reply)
     }
 
-    /// Those who wait to read a stream and may be served.
+    /// Returns the servable `XREAD` waiters on `key`.
     fn readers(&self, db: u16, key: &[u8]) -> Vec<Rc<Session>> {
         let mut readers = Vec::new();
         self.queues.visit(db, key, |session, waiter| {
@@ -96,7 +95,7 @@ impl Gateway {
         readers
     }
 
-    /// The consumers who wait for a stream and may be served, by group.
+    /// Returns the servable `XREADGROUP` waiters on `key`, by consumer group.
     fn consumers(&self, db: u16, key: &[u8]) -> BTreeMap<Vec<u8>, Vec<Rc<Session>>> {
         let mut consumers = BTreeMap::<Vec<u8>, Vec<Rc<Session>>>::new();
         self.queues.visit(db, key, |session, waiter| {

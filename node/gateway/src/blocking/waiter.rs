@@ -1,4 +1,4 @@
-//! A request that waits, and what ends that.
+//! The state of one blocked command.
 
 use quoris_engine::commands::blocking;
 use quoris_engine::commands::streams::waiting;
@@ -10,31 +10,29 @@ use tokio::time::{Duration, Instant};
 use crate::registry::Entry;
 use crate::turn::spans_of;
 
-/// How a wait ends without being served.
+/// Why a client is unblocked without being served, which determines its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// Its time is over: a null array.
+    /// Reply with a null array.
     Timeout,
-    /// It cannot be served here: an error.
+    /// Reply with this error.
     Error(CommandError),
-    /// The same, and the connection ends, so that the client looks for the leader.
+    /// Reply with this error and close the connection, so that the client looks for the new leader.
     Farewell(CommandError),
 }
 
-/// Whether a session waits for something to appear in a key.
+/// Whether a session is blocked on keys.
 #[derive(Default)]
 pub(crate) enum Wait {
-    /// It does not.
     #[default]
     None,
-    /// Its request is in a batch and may come to wait. Something may have ended that already.
+    /// Its blocking command is in a batch. Holds the reason if it has already been unblocked.
     Trying(Option<End>),
-    /// It has found nothing, and stands in the queues of its keys.
+    /// The first attempt found nothing, and the session is queued on its keys.
     Waiting(Box<Waiter>),
 }
 
 impl Wait {
-    /// The request that waits.
     pub(crate) fn waiter(&self) -> Option<&Waiter> {
         match self {
             Wait::Waiting(waiter) => Some(waiter),
@@ -42,7 +40,6 @@ impl Wait {
         }
     }
 
-    /// The same, to be changed.
     pub(crate) fn waiter_mut(&mut self) -> Option<&mut Waiter> {
         match self {
             Wait::Waiting(waiter) => Some(waiter),
@@ -51,38 +48,37 @@ impl Wait {
     }
 }
 
-/// A request that waits.
+/// A blocked command.
 pub(crate) struct Waiter {
-    /// The command's number in the registry.
+    /// The command's registry index.
     pub(crate) number: u16,
     pub(crate) db: u16,
-    /// What it is about: values of another type are nothing to it.
+    /// The command's group. Values of other types cannot serve it.
     pub(crate) group: Group,
-    /// It waits to read, which changes nothing and concerns nobody else.
+    /// The command only reads, so serving it does not affect other waiters.
     pub(crate) is_reader: bool,
-    /// The client may read from a node that does not lead.
+    /// It is a read on a `READONLY` connection, which a follower may serve.
     pub(crate) is_readonly: bool,
-    /// The consumer group that it reads in.
+    /// The consumer group of `XREADGROUP`.
     pub(crate) consumers: Option<Vec<u8>>,
     bytes: Vec<u8>,
     spans: Vec<Span>,
-    /// What the client has sent, where that is something else.
+    /// The command as the client sent it if that differs from `bytes`, otherwise empty.
     asked: Vec<u8>,
-    /// The words of the keys it waits for.
+    /// Argument indexes of the keys that it waits on.
     keys: Vec<usize>,
-    /// How many elements one of them has to have.
+    /// Number of elements that a key must hold to serve it.
     pub(crate) least: usize,
-    /// Its place in the queues of its keys.
+    /// Arrival order within the key queues.
     pub(crate) place: u64,
     pub(crate) deadline: Option<Instant>,
-    /// An attempt to serve it is under way.
     pub(crate) is_tried: bool,
-    /// What has ended the wait, if that attempt does not.
+    /// Takes effect if the attempt in flight finds nothing.
     pub(crate) end: Option<End>,
 }
 
 impl Waiter {
-    /// What a request waits for from `now` on, having found nothing in the engine as it is.
+    /// Creates the waiter for a command that just found nothing. Its timeout starts at `now`.
     pub(crate) fn new(
         entry: &Entry,
         args: &Args<'_>,
@@ -111,17 +107,18 @@ impl Waiter {
         } else {
             waiter.pop(entry, args)
         };
-        // A time that the clock cannot tell never comes.
+        // A deadline that overflows the clock means no timeout.
         waiter.deadline = millis.and_then(|millis| now.checked_add(Duration::from_millis(millis)));
         waiter.spans = spans_of(&waiter.bytes);
         waiter
     }
 
-    /// Waits for elements. Returns how long, in milliseconds.
+    /// Initializes the waiter for a list or sorted set command. Returns its timeout in
+    /// milliseconds.
     fn pop(&mut self, entry: &Entry, args: &Args<'_>) -> Option<u64> {
         encode_command(&mut self.bytes, args.from(0));
         if let Some(spec) = &entry.command.spec.key_specs[0] {
-            // It has run once, so that it fits.
+            // The command has run once, so its arguments are valid.
             let _ = spec.find_in(args.len(), |word| args.get(word), &mut self.keys);
         }
         self.least = blocking::least_elements(&entry.command.spec, args);
@@ -129,9 +126,9 @@ impl Waiter {
         blocking::timeout(args.get(word), 0).ok().flatten()
     }
 
-    /// Waits for entries of streams. Returns how long, in milliseconds.
+    /// Initializes the waiter for a stream command. Returns its timeout in milliseconds.
     fn read_stream(&mut self, args: &Args<'_>, waiting: Option<waiting::Waiting>) -> Option<u64> {
-        let waiting = waiting.expect("it has run once, and asked to wait");
+        let waiting = waiting.expect("the command ran once and has a BLOCK option");
         encode_command(&mut self.bytes, waiting.words.iter().map(Vec::as_slice));
         if !args.from(0).eq(waiting.words.iter().map(Vec::as_slice)) {
             encode_command(&mut self.asked, args.from(0));
@@ -141,12 +138,11 @@ impl Waiter {
         Some(waiting.block_ms).filter(|millis| *millis > 0)
     }
 
-    /// Its request.
     pub(crate) fn args(&self) -> Args<'_> {
         Args::new(&self.bytes, &self.spans)
     }
 
-    /// Shows what the client has sent.
+    /// Calls `show` with the arguments as the client sent them.
     pub(crate) fn with_asked<R>(&self, show: impl FnOnce(Args<'_>) -> R) -> R {
         if self.asked.is_empty() {
             return show(self.args());
@@ -154,12 +150,11 @@ impl Waiter {
         show(Args::new(&self.asked, &spans_of(&self.asked)))
     }
 
-    /// The keys it waits for.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(move |word| self.args().get(*word))
     }
 
-    /// Its request for `key` alone, which is one of its keys. Of streams it reads all that are new.
+    /// Returns the command rewritten to name only `key`. Stream commands keep all of their keys.
     pub(crate) fn attempt(&self, entry: &Entry, key: &[u8]) -> Vec<Vec<u8>> {
         let args = self.args();
         if self.group == Group::Stream {
@@ -180,7 +175,7 @@ impl Waiter {
     }
 }
 
-/// Whether a request may come to wait.
+/// Whether this command can block with these arguments.
 #[inline]
 pub(crate) fn may_wait(entry: &Entry, args: &Args<'_>) -> bool {
     let group = entry.command.spec.group;

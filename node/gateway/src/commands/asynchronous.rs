@@ -1,4 +1,5 @@
-//! REPLICAOF and FAILOVER, the commands of Redis's own replication: see [`crate::upstream`].
+//! `REPLICAOF` and `FAILOVER`, the commands of Redis's asynchronous replication. See
+//! [`crate::upstream`].
 
 use std::rc::Rc;
 
@@ -24,10 +25,11 @@ const LEADER: &[Arg] = &[one_of(
 
 const fn follow(name: &'static str, since: &'static str) -> NodeCommand {
     NodeCommand::new(
-        Spec::new(name, Group::Server, since, "Makes the node follow a Redis or Valkey.")
+        Spec::new(name, Group::Server, since, "Makes the node a replica of a Redis or Valkey server.")
             .args(LEADER)
             .arity(3)
-            .differs("For an empty node that is alone, until it stops. In a shard, see `CLUSTER FAILOVER`.")
+            .differs("Only for an empty standalone node, and only until it stops. Within a shard, use \
+             `CLUSTER FAILOVER`.")
             .flags(INTERNAL.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING)),
         replicaof,
     )
@@ -48,7 +50,7 @@ const FAILOVER: NodeCommand = NodeCommand::new(
             token("abort", "ABORT").optional(),
             integer("milliseconds").after("TIMEOUT").optional(),
         ])
-        .differs("Always refused: see `CLUSTER FAILOVER`.")
+        .differs("Always rejected: use `CLUSTER FAILOVER`.")
         .flags(INTERNAL.or(Flags::STALE)),
     failover,
 );
@@ -80,7 +82,7 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
             reply.simple("OK Already connected to specified master");
             return Ok(Outcome::Done);
         }
-        // Who has yet to apply its own log only seems to be empty.
+        // A node that has not applied its log yet only appears to be empty.
         if gateway.shard.loading.now(&gateway.shard).is_some() || !gateway.is_confirmed.get() {
             return Err(replies::LOADING);
         }
@@ -93,7 +95,7 @@ fn replicaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     Ok(Outcome::Done)
 }
 
-/// Whether nothing would be lost that a client has written, or is about to hear that it has.
+/// Whether the node has no keys, no function libraries and no writes in flight.
 fn is_empty(gateway: &Gateway) -> bool {
     let libraries = gateway.shard.engine.borrow().scripting_facts().libraries;
     gateway.shard.key_count() == 0 && libraries == 0 && gateway.is_idle()

@@ -1,4 +1,4 @@
-//! AUTH, and the check behind it.
+//! `AUTH`, and the authentication check that it shares with `HELLO`.
 
 use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, Result, error};
@@ -37,7 +37,7 @@ fn auth(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     Ok(Outcome::Done)
 }
 
-/// Authenticates the connection. `command`: what the client has called that.
+/// Authenticates the connection. `command` is the command name as sent, for the ACL log.
 ///
 /// # Errors
 /// `WRONGPASS`, or the `maxclients` error if other clients have taken the last slots since the accept.

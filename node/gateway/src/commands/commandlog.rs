@@ -1,4 +1,4 @@
-//! COMMANDLOG: the last commands that were slow, or large, or had large replies.
+//! `COMMANDLOG`: recent commands that were slow or had a large request or reply.
 
 use std::cell::RefCell;
 
@@ -22,7 +22,7 @@ const TYPE: Arg = string("type");
 
 /// COMMANDLOG subcommand
 const COMMANDLOG: NodeCommand = NodeCommand::container(
-    Spec::new("commandlog", Group::Server, "8.1.0", "Knows the commands that stood out.")
+    Spec::new("commandlog", Group::Server, "8.1.0", "A container for command log commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -32,7 +32,7 @@ subcommands!(SUBCOMMANDS: 4 = [GET, HELP, LEN, RESET]);
 
 /// COMMANDLOG GET count type
 const GET: NodeCommand = NodeCommand::new(
-    Spec::new("get", Group::Server, "8.1.0", "Returns commands of a type, the newest first.")
+    Spec::new("get", Group::Server, "8.1.0", "Returns the entries of a command log, newest first.")
         .sub_args(&[integer("count"), TYPE])
         .flags(FLAGS)
         .complexity("O(N) where N is the number of entries returned")
@@ -50,7 +50,7 @@ const HELP: NodeCommand = NodeCommand::new(
 
 /// COMMANDLOG LEN type
 const LEN: NodeCommand = NodeCommand::new(
-    Spec::new("len", Group::Server, "8.1.0", "Counts the commands of a type that are known.")
+    Spec::new("len", Group::Server, "8.1.0", "Returns the number of entries in a command log.")
         .sub_args(&[TYPE])
         .flags(FLAGS)
         .tips(&[ALL_NODES, "response_policy:agg_sum", UNSTEADY]),
@@ -59,7 +59,7 @@ const LEN: NodeCommand = NodeCommand::new(
 
 /// COMMANDLOG RESET type
 const RESET: NodeCommand = NodeCommand::new(
-    Spec::new("reset", Group::Server, "8.1.0", "Forgets the commands of a type.")
+    Spec::new("reset", Group::Server, "8.1.0", "Clears a command log.")
         .sub_args(&[TYPE])
         .flags(FLAGS)
         .complexity("O(N) where N is the number of entries in the commandlog")
@@ -87,7 +87,7 @@ const BAD_TYPE: CommandError = CommandError::fixed(
     "ERR type should be one of the following: slow, large-request, large-reply",
 );
 
-/// The log for a word; that of slow commands is the one of `SLOWLOG`.
+/// Returns the log of the named type. `slow` is the same log that `SLOWLOG` shows.
 fn log<'a>(observe: &'a Observe, word: &[u8]) -> Result<&'a RefCell<CommandLog>> {
     match word.to_ascii_lowercase().as_slice() {
         b"slow" => Ok(&observe.slowlog),

@@ -1,9 +1,8 @@
-//! CONFIG: what the node is told while it runs.
+//! `CONFIG`: runtime configuration.
 //!
-//! What a directive may be is said in [`quoris_config`]; here is what happens when one changes.
-//! Directives that decide how commands behave are part of the replicated state: the leader
-//! proposes them, and the entry's reply is the client's. A follower refuses them, since they come
-//! to it from its leader.
+//! [`quoris_config`] validates directives, and this module applies changes. Directives that affect
+//! command behavior are replicated state: the leader proposes them and the client receives the
+//! entry's reply. A follower rejects changes to them.
 
 use std::rc::Rc;
 
@@ -33,7 +32,7 @@ const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_su
 
 /// CONFIG subcommand
 const CONFIG: NodeCommand = NodeCommand::container(
-    Spec::new("config", Group::Server, "2.0.0", "Reads and changes directives.")
+    Spec::new("config", Group::Server, "2.0.0", "A container for configuration commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -60,7 +59,7 @@ const HELP: NodeCommand = NodeCommand::new(
 
 /// CONFIG RESETSTAT
 const RESETSTAT: NodeCommand = NodeCommand::new(
-    Spec::new("resetstat", Group::Server, "2.0.0", "Counts from zero again.")
+    Spec::new("resetstat", Group::Server, "2.0.0", "Resets the server's statistics.")
         .sub_args(&[])
         .flags(FLAGS)
         .tips(ALL_NODES),
@@ -69,7 +68,7 @@ const RESETSTAT: NodeCommand = NodeCommand::new(
 
 /// CONFIG REWRITE
 const REWRITE: NodeCommand = NodeCommand::new(
-    Spec::new("rewrite", Group::Server, "2.8.0", "Writes the directives to their file.")
+    Spec::new("rewrite", Group::Server, "2.8.0", "Writes the current configuration to the configuration file.")
         .sub_args(&[])
         .flags(FLAGS)
         .tips(ALL_NODES),
@@ -89,9 +88,9 @@ const SET: NodeCommand = NodeCommand::new(
 /// The internal command that changes replicated settings.
 pub(crate) const SETTING_COMMAND: &str = "quoris.setting";
 
-/// Directives that say where clients are served.
+/// Directives that require the listeners to be rebound.
 const MOVING: [&str; 3] = ["port", "tls-port", "bind"];
-/// The password of the default user, which the whole cluster has.
+/// The default user's password, which is cluster-wide.
 const PASSWORD: &str = "requirepass";
 const NO_SUCH_PORT: &str = "Unable to listen on this port. Check server logs.";
 const NO_SUCH_ADDRESS: &str = "Failed to bind to specified addresses.";
@@ -148,15 +147,15 @@ fn rewrite(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     tell_users(cx.gateway);
     let written = cx.gateway.config.borrow().rewrite();
     if let Err(error) = written {
-        tracing::warn!("CONFIG REWRITE: {error}");
+        tracing::warn!(%error, "CONFIG REWRITE failed");
         return Err(CommandError::text(error.to_string()));
     }
     reply.ok();
     Ok(Outcome::Done)
 }
 
-/// Has the configuration say which users there are, unless they are in a file of their own or nobody has
-/// said anything about them.
+/// Copies the current users and roles into the configuration, unless they live in `aclfile` or were
+/// never configured.
 fn tell_users(gateway: &Gateway) {
     let mut config = gateway.config.borrow_mut();
     if config.aclfile().is_some() || !gateway.users.are_told(&config) {
@@ -174,7 +173,7 @@ fn tell_users(gateway: &Gateway) {
 
 fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if cx.gateway.shard.joined().is_none() {
-        // What is the shard's to decide is still unknown.
+        // The shard's replicated settings are not known yet.
         return Err(replies::LOADING);
     }
     let words: Vec<&[u8]> = args.from(2).collect();
@@ -197,9 +196,10 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     }
     let moves = MOVING.into_iter().find(|name| change.includes(name));
     let is_entry = request.len() > 1 && leads;
-    // It may be another one by now, whatever this node was told last.
+    // Check the arguments, not the change: the cluster's password may differ from this node's
+    // configuration.
     let is_password = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(PASSWORD.as_bytes()));
-    // Each of these takes time and can fail, so that only one of them can be among the directives.
+    // Each of these is asynchronous and can fail, so at most one is allowed per call.
     let slow = [moves.is_some(), is_entry, is_password].into_iter().filter(|is| *is).count();
     if slow > 0 && in_exec || slow > 1 {
         take_back(cx.gateway, change);
@@ -215,7 +215,7 @@ fn set(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
             let ports = ports_after(&change, &gateway.config.borrow(), before);
             if listen_elsewhere(&gateway, ports).await.is_none() {
                 take_back(&gateway, change);
-                // It was fine before.
+                // Best effort: these ports worked before.
                 let _ = listen_elsewhere(&gateway, before).await;
                 let reason = if name == "bind" { NO_SUCH_ADDRESS } else { NO_SUCH_PORT };
                 return Err(refused(SetError::failed(name, reason)));
@@ -251,7 +251,7 @@ pub(crate) fn as_replicated_write(config: &Config, args: &Args<'_>) -> Option<Ve
     Some(command)
 }
 
-/// Gives the default user another password, on all nodes.
+/// Changes the default user's password cluster-wide.
 fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     let password =
@@ -260,8 +260,8 @@ fn set_password(cx: &NodeCx<'_>, change: Change) -> Outcome {
         let agreed = users::change(&gateway, |gateway| {
             let rules = [b"resetpass", password.as_deref().unwrap_or(b"nopass")];
             let before = gateway.users.default();
-            let user = before.with(rules, gateway.terms()).expect("any text is a password");
-            // What is the case already is no matter for the cluster.
+            let user = before.with(rules, gateway.terms()).expect("every password is valid");
+            // Propose nothing if the password is unchanged.
             let set =
                 users::Roster::of(Some(user).filter(|user| !user.is_like(&before)), Vec::new());
             Ok(Edit { set, ..Edit::default() })
@@ -297,8 +297,8 @@ fn commit(gateway: &Gateway, change: &Change) {
     }
 }
 
-/// At which ports clients are to be served. One that was not changed stays what it is, whichever it was
-/// given.
+/// Returns the client ports after a change. An unchanged `port` keeps its bound value, which the
+/// operating system may have assigned.
 fn ports_after(change: &Change, config: &Config, before: Ports) -> Ports {
     Ports {
         plain: if change.includes("port") { config.port() } else { before.plain },
@@ -306,19 +306,19 @@ fn ports_after(change: &Change, config: &Config, before: Ports) -> Ports {
     }
 }
 
-/// Serves clients where `bind` says, at these ports; nothing if that cannot be done. Whoever is
-/// connected stays.
+/// Rebinds the listeners to the `bind` addresses and `ports`. Existing connections stay open.
+/// Returns `None` on failure.
 async fn listen_elsewhere(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
     let config = gateway.config.borrow().clone();
     let binds = addresses_of(&config).ok()?;
     gateway.doors.close().await;
     let opened = gateway.doors.open(&binds, ports).await;
-    let opened = opened.inspect_err(|error| tracing::warn!("CONFIG SET: {error}"));
+    let opened = opened.inspect_err(|error| tracing::warn!(%error, "CONFIG SET failed to bind a listener"));
     let (opened, ports) = opened.ok()?;
     gateway.doors.accept(gateway, opened);
     gateway.ports.set(ports);
     let cluster = gateway.cluster();
-    // The bus stays where it is.
+    // The bus port does not change.
     let bus_port = cluster.options().address.bus_port;
     let mut options = cluster_options_of(&config, ports);
     options.address.bus_port = bus_port;
@@ -326,12 +326,12 @@ async fn listen_elsewhere(gateway: &Rc<Gateway>, ports: Ports) -> Option<()> {
     Some(())
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is what `map_err` passes")]
+#[expect(clippy::needless_pass_by_value, reason = "the signature suits `map_err`")]
 fn refused(error: SetError) -> CommandError {
     CommandError::text(error.to_string())
 }
 
-/// Refuses what only the shard's leader can change.
+/// Rejects changes to replicated settings, which only the leader can make.
 fn check_follower(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
     let engine = gateway.shard.engine.borrow();
     let belongs = |name: &&str| change.includes(name) && engine.settings().get(name).is_some();
@@ -339,15 +339,15 @@ fn check_follower(gateway: &Gateway, change: &Change) -> Result<(), SetError> {
     let leader = gateway.shard.group().leader();
     let leader = match leader.and_then(|leader| gateway.routes().client_address(leader, false)) {
         Some((host, port)) => format!("its leader, {host}:{port}"),
-        None => "its leader, which is not known now".to_owned(),
+        None => "its leader, which is currently unknown".to_owned(),
     };
-    Err(SetError::failed(name, format!("it is the same for the whole shard: set it on {leader}")))
+    Err(SetError::failed(name, format!("this setting applies to the whole shard: set it on {leader}")))
 }
 
-/// Undoes a change that has been put into effect.
+/// Reverts a change that has already been applied.
 fn take_back(gateway: &Gateway, change: Change) {
     gateway.config.borrow_mut().undo(change);
-    // What was in force before can be again, or else it stays as it is.
+    // If the previous TLS configuration cannot be restored, the current one stays in effect.
     let config = gateway.config.borrow();
     let _ = gateway.tls.configure(&config);
     protect_bus(gateway, &config);
@@ -358,12 +358,13 @@ fn protect_bus(gateway: &Gateway, config: &Config) {
     cluster.protect_bus(encryption_of(config, cluster.formation().encrypts()));
 }
 
-/// Puts into effect what nobody looks up when needing it. `names_tls`: the change names a directive of
-/// TLS, so that its files are read again even if nothing else has changed.
+/// Applies the directives that components cache instead of reading them on use. If `names_tls` is
+/// set, the command named a TLS directive, and the certificate files are reloaded even if no value
+/// changed.
 fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetError> {
     let config = gateway.config.borrow();
     if change.includes("appendfsync") {
-        // It was fine a moment ago, and is looked at once more if something else fails.
+        // Applied first; a failure further down does not revert it.
         let applied = gateway.shard.group().set_durability(durability_of(&config));
         applied.map_err(|error| SetError::failed("appendfsync", error.to_string()))?;
     }
@@ -408,8 +409,8 @@ fn apply(gateway: &Gateway, change: &Change, names_tls: bool) -> Result<(), SetE
     Ok(())
 }
 
-/// The entry that changes the replicated settings among those that were changed; its name alone if
-/// there are none.
+/// Builds the log command for the replicated settings in `change`. It has no arguments if there are
+/// none.
 fn replicated(change: &Change, config: &Config) -> Vec<Vec<u8>> {
     let mut words = vec![SETTING_COMMAND.as_bytes().to_vec()];
     for name in Settings::NAMES.into_iter().filter(|name| change.includes(name)) {

@@ -1,4 +1,4 @@
-//! Commands about the connection itself.
+//! Commands that act on the connection itself.
 
 use quoris_engine::spec::{Categories, Flags, Group, Spec, integer, string};
 use quoris_engine::{Args, CommandError, Result, error};
@@ -13,7 +13,7 @@ const FAST: Flags = Flags::FAST.or(Flags::LOADING).or(Flags::STALE);
 
 /// PING [message]
 const PING: NodeCommand = NodeCommand::new(
-    Spec::new("ping", Group::Connection, "1.0.0", "Answers, to show that the node is there.")
+    Spec::new("ping", Group::Connection, "1.0.0", "Returns the server's liveness response.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[string("message").optional()])
         .flags(Flags::FAST),
@@ -38,7 +38,7 @@ const SELECT: NodeCommand = NodeCommand::new(
 
 /// RESET
 const RESET: NodeCommand = NodeCommand::new(
-    Spec::new("reset", Group::Connection, "6.2.0", "Makes the connection as good as new.")
+    Spec::new("reset", Group::Connection, "6.2.0", "Resets the connection to its initial state.")
         .flags(FAST.or(Flags::NOSCRIPT).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY)),
     reset,
 );
@@ -55,32 +55,33 @@ const QUIT: NodeCommand = NodeCommand::new(
 const READONLY: NodeCommand = NodeCommand::new(
     Spec::new("readonly", Group::Cluster, "3.0.0", "Lets this connection read from followers.")
         .categories(Categories::CONNECTION)
-        .differs("Taken with `cluster-enabled no` too.")
+        .differs("Also accepted with `cluster-enabled no`.")
         .flags(FAST),
     readonly,
 );
 
 /// READWRITE
 const READWRITE: NodeCommand = NodeCommand::new(
-    Spec::new("readwrite", Group::Cluster, "3.0.0", "Ends what READONLY began.")
+    Spec::new("readwrite", Group::Cluster, "3.0.0", "Reverts READONLY.")
         .categories(Categories::CONNECTION)
-        .differs("Taken with `cluster-enabled no` too.")
+        .differs("Also accepted with `cluster-enabled no`.")
         .flags(FAST),
     readwrite,
 );
 
 /// ASKING
 const ASKING: NodeCommand = NodeCommand::new(
-    Spec::new("asking", Group::Cluster, "3.0.0", "Says that the client follows an -ASK redirect.")
+    Spec::new("asking", Group::Cluster, "3.0.0", "Signals that the client is following an -ASK redirect.")
         .categories(Categories::CONNECTION)
-        .differs("Taken, and not used: nobody answers `-ASK`, since slots move all at once.")
+        .differs("Accepted but has no effect: slots migrate atomically, so no node replies with \
+         `-ASK`.")
         .flags(FAST),
     asking,
 );
 
 fn ping(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     if args.len() < 3 && cx.session.is_subscriber.get() && !reply.is_resp3() {
-        // It has to look like a message.
+        // A RESP2 subscriber expects the shape of a pub/sub message.
         reply.array(2);
         reply.bulk(b"pong");
         reply.bulk(args.try_get(1).unwrap_or_default());
@@ -117,7 +118,7 @@ fn reset(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     cx.gateway.pubsub.forget(cx.session);
     cx.gateway.stop_tracking(cx.session);
     cx.gateway.trace_for(cx.session, None);
-    // The writer still speaks what the connection spoke; a status is the same in both.
+    // The writer still uses the previous protocol, but simple strings are the same in both.
     reply.simple("RESET");
     Ok(Outcome::Done)
 }

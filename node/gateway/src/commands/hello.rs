@@ -1,4 +1,4 @@
-//! HELLO: the protocol version, and who both sides are.
+//! `HELLO`: protocol negotiation, with optional authentication and client name.
 
 use quoris_engine::spec::{Flags, Group, Spec, block, integer, string};
 use quoris_engine::{Args, CommandError, REDIS_VERSION, Result};
@@ -12,7 +12,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[HELLO];
 
 /// HELLO [protover [AUTH username password] [SETNAME clientname]]
 const HELLO: NodeCommand = NodeCommand::new(
-    Spec::new("hello", Group::Connection, "6.0.0", "Agrees on a protocol version.")
+    Spec::new("hello", Group::Connection, "6.0.0", "Negotiates the protocol version.")
         .args(&[block(
             "arguments",
             &[
@@ -59,7 +59,7 @@ fn hello(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     Ok(Outcome::Done)
 }
 
-/// What stands behind the version.
+/// The options after the protocol version.
 #[derive(Default)]
 struct Options<'a> {
     credentials: Option<(&'a [u8], &'a [u8])>,
@@ -89,16 +89,16 @@ fn options(args: Args<'_>) -> Result<Options<'_>> {
     Ok(found)
 }
 
-/// Whether a word can be a client's name.
+/// Validates a client name.
 ///
 /// # Errors
-/// Redis's text if it has blanks or control characters.
+/// Returns Redis's error if the name has anything but printable ASCII characters without spaces.
 pub(super) fn check_name(name: &[u8]) -> Result {
     let fits = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
     if fits { Ok(()) } else { Err(replies::BAD_CLIENT_NAME) }
 }
 
-/// Names the connection; the empty name is none.
+/// Sets the connection's name. An empty name clears it.
 pub(super) fn set_name(cx: &NodeCx<'_>, name: &[u8]) {
     name.clone_into(&mut cx.session.name.borrow_mut());
 }

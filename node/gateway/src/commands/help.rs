@@ -1,8 +1,8 @@
-//! The form that `HELP` has in every container.
+//! The common format of `HELP` subcommand replies.
 
 use quoris_resp::Writer;
 
-/// Answers `HELP`: the lines of the subcommands, in Redis's frame.
+/// Writes `lines` between Redis's standard header and footer.
 pub(super) fn write(reply: &mut Writer<'_>, container: &str, lines: &[&str]) {
     reply.array(lines.len() + 3);
     reply.simple(&format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));

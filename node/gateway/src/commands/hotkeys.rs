@@ -1,4 +1,4 @@
-//! HOTKEYS: the keys that take most time or cause most traffic, while somebody wants to know.
+//! `HOTKEYS`: on-demand tracking of the keys that use the most CPU time or network traffic.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const EACH_NODE: &str = "request_policy:special";
 
 /// HOTKEYS subcommand
 const HOTKEYS: NodeCommand = NodeCommand::container(
-    Spec::new("hotkeys", Group::Server, "8.6.0", "Finds the keys that cost most.").arity(-2),
+    Spec::new("hotkeys", Group::Server, "8.6.0", "A container for hot key tracking commands.").arity(-2),
     SUBCOMMANDS,
 );
 
@@ -31,7 +31,7 @@ subcommands!(SUBCOMMANDS: 5 = [GET, HELP, RESET, START, STOP]);
 
 /// HOTKEYS GET
 const GET: NodeCommand = NodeCommand::new(
-    Spec::new("get", Group::Server, "8.6.0", "Returns what was found.")
+    Spec::new("get", Group::Server, "8.6.0", "Returns the tracking results.")
         .sub_args(&[])
         .flags(FLAGS)
         .complexity("O(K) where K is the number of keys returned")
@@ -49,7 +49,7 @@ const HELP: NodeCommand = NodeCommand::new(
 
 /// HOTKEYS RESET
 const RESET: NodeCommand = NodeCommand::new(
-    Spec::new("reset", Group::Server, "8.6.0", "Forgets what was found.")
+    Spec::new("reset", Group::Server, "8.6.0", "Discards the tracking results.")
         .sub_args(&[])
         .flags(FLAGS)
         .tips(&[EACH_NODE]),
@@ -59,7 +59,7 @@ const RESET: NodeCommand = NodeCommand::new(
 /// HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio]
 /// [SLOTS count slot …]
 const START: NodeCommand = NodeCommand::new(
-    Spec::new("start", Group::Server, "8.6.0", "Begins to look for the keys that cost most.")
+    Spec::new("start", Group::Server, "8.6.0", "Starts tracking hot keys.")
         .sub_args(&[
             block(
                 "metrics",
@@ -81,7 +81,7 @@ const START: NodeCommand = NodeCommand::new(
 
 /// HOTKEYS STOP
 const STOP: NodeCommand = NodeCommand::new(
-    Spec::new("stop", Group::Server, "8.6.0", "Ends the search; what was found stays.")
+    Spec::new("stop", Group::Server, "8.6.0", "Stops tracking hot keys and keeps the results.")
         .sub_args(&[])
         .flags(FLAGS)
         .tips(&[EACH_NODE]),
@@ -90,17 +90,17 @@ const STOP: NodeCommand = NodeCommand::new(
 
 const LINES: &[&str] = &[
     "START <METRICS count [CPU] [NET]> [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot...]",
-    "    Look for the keys that take most processor time (CPU) or cause most traffic (NET).",
-    "    * COUNT k: return so many keys, 10 if nothing is said.",
+    "    Track the keys that use the most CPU time (CPU) or network traffic (NET).",
+    "    * COUNT k: number of keys to return (default: 10).",
     "    * DURATION seconds: stop after this time.",
-    "    * SAMPLE ratio: count one command of so many.",
+    "    * SAMPLE ratio: sample one in <ratio> commands.",
     "    * SLOTS count slot...: count commands on these slots only.",
     "STOP",
-    "    End the search. What was found stays.",
+    "    Stop tracking and keep the results.",
     "GET",
-    "    Return what was found.",
+    "    Return the tracking results.",
     "RESET",
-    "    Forget what was found, after the search has ended.",
+    "    Discard the results. Tracking must be stopped first.",
 ];
 
 const UNDER_WAY: CommandError =
@@ -132,7 +132,7 @@ fn number(text: &[u8], most: i64, error: CommandError) -> Result<i64> {
     parse_i64(text).filter(|number| (1..=most).contains(number)).ok_or(error)
 }
 
-/// Reads what `START` asks for.
+/// Parses the arguments of `HOTKEYS START`.
 fn parse(args: &Args<'_>) -> Result<Wanted> {
     let is = |at: usize, word: &str| {
         args.try_get(at).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
@@ -186,7 +186,7 @@ fn parse(args: &Args<'_>) -> Result<Wanted> {
     Ok(wanted)
 }
 
-/// Reads a number of slots at word `at`, and those slots.
+/// Parses the slot count at argument `at` and the slots that follow it.
 fn slots(args: &Args<'_>, at: usize) -> Result<BTreeSet<u16>> {
     let count = number(args.get(at), SLOT_COUNT as i64, SLOTS_COUNT)? as usize;
     if args.len() - at - 1 < count {
@@ -282,7 +282,7 @@ fn get(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outco
     Ok(Outcome::Done)
 }
 
-/// What is told in numbers, by name.
+/// Returns the numeric fields of the `HOTKEYS GET` reply.
 fn figures(search: &Search, took: Duration, cpu: CpuUse) -> Vec<(&'static str, u64)> {
     let wanted = &search.wanted;
     let (is_selected, is_sampled) = (wanted.slots.is_some(), wanted.ratio > 1);
@@ -322,7 +322,7 @@ fn write_number(reply: &mut Writer<'_>, name: &str, number: u64) {
     reply.integer(number as i64);
 }
 
-/// Writes ranges of slots; one of a single slot is that slot.
+/// Writes the slots as ranges. A range of one slot has a single element.
 fn write_slots(reply: &mut Writer<'_>, slots: Option<&BTreeSet<u16>>) {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
     match slots {

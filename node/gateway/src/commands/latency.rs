@@ -1,4 +1,4 @@
-//! LATENCY: what took longer than `latency-monitor-threshold`, and how long commands take.
+//! `LATENCY`: events that exceeded `latency-monitor-threshold`, and per-command histograms.
 
 use quoris_engine::spec::{Flags, Group, Spec, string};
 use quoris_engine::{Args, CommandError, Result};
@@ -21,7 +21,7 @@ const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> 
 
 /// LATENCY subcommand
 const LATENCY: NodeCommand = NodeCommand::container(
-    Spec::new("latency", Group::Server, "2.8.13", "Knows what took long.")
+    Spec::new("latency", Group::Server, "2.8.13", "A container for latency diagnostics commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -31,11 +31,11 @@ subcommands!(SUBCOMMANDS: 7 = [DOCTOR, GRAPH, HELP, HISTOGRAM, HISTORY, LATEST, 
 
 /// LATENCY DOCTOR
 const DOCTOR: NodeCommand =
-    NodeCommand::new(sub("doctor", "2.8.13", "Says in words what took long."), doctor);
+    NodeCommand::new(sub("doctor", "2.8.13", "Returns a human-readable latency report."), doctor);
 
 /// LATENCY GRAPH event
 const GRAPH: NodeCommand = NodeCommand::new(
-    sub("graph", "2.8.13", "Draws the samples of an event.").sub_args(&[string("event")]),
+    sub("graph", "2.8.13", "Returns a latency graph for an event.").sub_args(&[string("event")]),
     graph,
 );
 
@@ -49,7 +49,7 @@ const HELP: NodeCommand = NodeCommand::new(
 
 /// LATENCY HISTOGRAM [command ...]
 const HISTOGRAM: NodeCommand = NodeCommand::new(
-    sub("histogram", "7.0.0", "Tells how long commands take.")
+    sub("histogram", "7.0.0", "Returns the latency distribution of commands.")
         .sub_args(&[string("command").optional().multiple()])
         .complexity(
             "O(N) where N is the number of commands with latency information being retrieved.",
@@ -69,7 +69,7 @@ const LATEST: NodeCommand =
 
 /// LATENCY RESET [event ...]
 const RESET: NodeCommand = NodeCommand::new(
-    sub("reset", "2.8.13", "Forgets samples.")
+    sub("reset", "2.8.13", "Resets the latency samples.")
         .sub_args(&[string("event").optional().multiple()])
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
     reset,
@@ -190,12 +190,12 @@ fn show_histogram(stats: &CommandStats, reply: &mut Writer<'_>) {
     }
 }
 
-/// Joins buckets, given by upper bounds in nanoseconds and cumulative counts, to Redis's: an
-/// octave each, named by its end in microseconds.
+/// Merges buckets, given as upper bounds in nanoseconds with cumulative counts, into Redis's: one
+/// per power of two, labeled with its upper bound in microseconds.
 fn buckets(cumulative: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
     let mut joined: Vec<(u64, u64)> = Vec::new();
     for (nanos, count) in cumulative {
-        // The width of Redis's finest bucket there belongs to the octave below.
+        // Redis's label also includes the width of its finest bucket at that boundary.
         let octave = nanos.next_power_of_two().max(1024);
         let micros = (octave + octave / 128 - 1) / 1000;
         match joined.last_mut() {

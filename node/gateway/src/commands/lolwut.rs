@@ -1,4 +1,4 @@
-//! LOLWUT: something to look at, and the version.
+//! `LOLWUT`: generated art and the server version.
 
 use std::fmt::Write as _;
 
@@ -21,7 +21,7 @@ const LOLWUT: NodeCommand = NodeCommand::new(
     lolwut,
 );
 
-/// How many columns and rows of the picture.
+/// Columns and rows of the picture.
 const SIZE: (usize, usize) = (48, 12);
 
 fn lolwut(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -33,7 +33,7 @@ fn lolwut(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     Ok(Outcome::Done)
 }
 
-/// Three voters and the territory that each of them is nearest to.
+/// Draws a Voronoi diagram of three randomly placed voters.
 fn picture(seed: u64) -> String {
     const VOTERS: [(char, char); 3] = [('A', '.'), ('B', ':'), ('C', ' ')];
     let (columns, rows) = SIZE;

@@ -1,4 +1,4 @@
-//! MEMORY: what the node occupies.
+//! `MEMORY`: memory usage of the node and of individual keys.
 
 use quoris_engine::inspect::memory_bytes;
 use quoris_engine::spec::{Flags, Group, KeyAccess, Spec, integer, key};
@@ -16,7 +16,7 @@ const SPECIAL: &[&str] =
 
 /// MEMORY subcommand
 const MEMORY: NodeCommand = NodeCommand::container(
-    Spec::new("memory", Group::Server, "4.0.0", "Knows what memory is used for.")
+    Spec::new("memory", Group::Server, "4.0.0", "A container for memory diagnostics commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -30,7 +30,7 @@ const fn sub(name: &'static str, summary: &'static str) -> Spec {
 
 /// MEMORY DOCTOR
 const DOCTOR: NodeCommand =
-    NodeCommand::new(sub("doctor", "Says in words how memory is used.").tips(SPECIAL), doctor);
+    NodeCommand::new(sub("doctor", "Returns a human-readable memory report.").tips(SPECIAL), doctor);
 
 /// MEMORY HELP
 const HELP: NodeCommand = NodeCommand::new(
@@ -40,8 +40,8 @@ const HELP: NodeCommand = NodeCommand::new(
 
 /// MEMORY MALLOC-STATS
 const MALLOC_STATS: NodeCommand = NodeCommand::new(
-    sub("malloc-stats", "Shows what the allocator tells of itself.")
-        .differs("A few lines in place of jemalloc's own pages.")
+    sub("malloc-stats", "Returns the allocator's statistics.")
+        .differs("Returns a short summary instead of jemalloc's full report.")
         .complexity("Depends on how much memory is allocated, could be slow")
         .tips(SPECIAL),
     malloc_stats,
@@ -49,7 +49,7 @@ const MALLOC_STATS: NodeCommand = NodeCommand::new(
 
 /// MEMORY PURGE
 const PURGE: NodeCommand = NodeCommand::new(
-    sub("purge", "Gives free memory back to the operating system.")
+    sub("purge", "Releases unused memory to the operating system.")
         .complexity("Depends on how much memory is allocated, could be slow")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     purge,
@@ -57,12 +57,13 @@ const PURGE: NodeCommand = NodeCommand::new(
 
 /// MEMORY STATS
 const STATS: NodeCommand =
-    NodeCommand::new(sub("stats", "Tells how memory is used.").tips(SPECIAL), stats);
+    NodeCommand::new(sub("stats", "Returns details about memory usage.").tips(SPECIAL), stats);
 
 /// MEMORY USAGE key [SAMPLES count]
 const USAGE: NodeCommand = NodeCommand::reading(
-    sub("usage", "Returns the bytes that a key and its value occupy.")
-        .differs("Exact whatever `SAMPLES` says: collections know what they occupy. An estimate in a script that may write, the same on every replica.")
+    sub("usage", "Returns the memory usage of a key and its value.")
+        .differs("Exact regardless of `SAMPLES`, because collections track their size. In a script \
+         that may write, it is an estimate that is identical on every replica.")
         .sub_args(&[
             key("key").access(KeyAccess::PEEK),
             integer("count").after("SAMPLES").optional(),
@@ -85,7 +86,7 @@ const LINES: &[&str] = &[
     "    sampled up to <count> times (default: 5, 0 means sample all).",
 ];
 
-/// Collections know what they occupy, so that nothing is sampled.
+/// `SAMPLES` is validated and ignored, because collections track their own size.
 fn usage(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut at = 3;
     while let Some(option) = args.try_get(at) {
@@ -109,22 +110,20 @@ fn doctor(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     let peak = cx.gateway.observe.memory_peak.get();
     let mut text = String::new();
     if memory.allocated < 5 << 20 {
-        text.push_str("There is too little data here to tell anything from.\n");
+        text.push_str("This node holds too little data for a memory analysis.\n");
     } else {
         if peak / 3 * 2 > memory.allocated {
             text.push_str(
-                "- Memory use was half as high again at its peak. What was freed since may still \
-                 be held by the allocator: MEMORY PURGE gives it back.\n",
+                "- Peak memory usage exceeded 150% of the current usage. MEMORY PURGE releases freed memory.\n",
             );
         }
         if memory.resident / 7 * 5 > memory.allocated {
             text.push_str(
-                "- The process occupies much more than it has allocated. Keys that come and go in \
-                 different sizes leave gaps; MEMORY PURGE may help, a restart will.\n",
+                "- Fragmentation is high. MEMORY PURGE may reduce it, and a restart will.\n",
             );
         }
         if text.is_empty() {
-            text.push_str("Nothing about the use of memory is unusual.\n");
+            text.push_str("No memory issues detected.\n");
         }
     }
     reply.verbatim("txt", text.as_bytes());
@@ -209,7 +208,7 @@ fn stats(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     Ok(Outcome::Done)
 }
 
-/// What `MEMORY STATS` says of something.
+/// A value in the `MEMORY STATS` reply.
 enum Figure {
     Bytes(i64),
     Share(f64),

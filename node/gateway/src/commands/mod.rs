@@ -1,6 +1,8 @@
-//! The commands that the node runs itself: connection, server and cluster.
+//! Commands that the node handles itself instead of the engine: connection, server and cluster
+//! commands.
 //!
-//! One file per group of siblings; a declaration stands above its handler, as in the engine.
+//! Each file holds one group of related commands. As in the engine, declarations precede their
+//! handlers.
 
 mod acl;
 mod asynchronous;

@@ -1,4 +1,4 @@
-//! MODULE: there are none, and none can be loaded.
+//! `MODULE`: modules are not supported, so the list is empty and loading is rejected.
 
 use quoris_engine::spec::{Flags, Group, Spec, block, string};
 use quoris_engine::{Args, Result};
@@ -11,11 +11,11 @@ use crate::{replies, subcommands};
 pub(super) const COMMANDS: &[NodeCommand] = &[MODULE];
 
 const REFUSED: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
-const NEVER: &str = "Always refused: code of strangers could make replicas differ.";
+const NEVER: &str = "Always rejected: third-party native code could make replicas diverge.";
 
 /// MODULE subcommand
 const MODULE: NodeCommand = NodeCommand::container(
-    Spec::new("module", Group::Server, "4.0.0", "Knows which modules are loaded.")
+    Spec::new("module", Group::Server, "4.0.0", "A container for module commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -54,7 +54,7 @@ const LOAD: NodeCommand = NodeCommand::new(
 
 /// MODULE LOADEX path [CONFIG name value …] [ARGS arg …]
 const LOADEX: NodeCommand = NodeCommand::new(
-    sub("loadex", "7.0.0", "Loads a module with directives of its own.")
+    sub("loadex", "7.0.0", "Loads a module with configuration parameters.")
         .sub_args(&[
             string("path"),
             block("configs", &[string("name"), string("value")])
@@ -71,7 +71,7 @@ const LOADEX: NodeCommand = NodeCommand::new(
 const UNLOAD: NodeCommand = NodeCommand::new(
     sub("unload", "4.0.0", "Unloads a module.")
         .sub_args(&[string("name")])
-        .differs("Always refused: there is none.")
+        .differs("Always rejected: no modules can be loaded.")
         .flags(REFUSED),
     refuse,
 );

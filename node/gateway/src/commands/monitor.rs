@@ -1,4 +1,4 @@
-//! MONITOR: shows every command to the client that asked.
+//! `MONITOR`: streams every executed command to the client.
 
 use quoris_engine::spec::{Flags, Group, Spec};
 use quoris_engine::{Args, Result};

@@ -1,4 +1,4 @@
-//! SAVE, BGSAVE, LASTSAVE and BGREWRITEAOF: all of them are about snapshots of the shard's log.
+//! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`, which all map to Raft snapshots of the shard.
 
 use std::rc::Rc;
 
@@ -17,7 +17,7 @@ const PER_KEY: &str = "O(N) where N is the total number of keys";
 
 /// SAVE
 const SAVE: NodeCommand = NodeCommand::new(
-    Spec::new("save", Group::Server, "1.0.0", "Takes a snapshot, and answers when it is there.")
+    Spec::new("save", Group::Server, "1.0.0", "Takes a snapshot and replies when it is complete.")
         .complexity(PER_KEY)
         .differs("Other clients are served meanwhile; the log before the snapshot is deleted.")
         .flags(FLAGS.or(Flags::NO_MULTI)),
@@ -26,16 +26,16 @@ const SAVE: NodeCommand = NodeCommand::new(
 
 /// BGSAVE [SCHEDULE]
 const BGSAVE: NodeCommand = NodeCommand::new(
-    Spec::new("bgsave", Group::Server, "1.0.0", "Has a snapshot taken.")
+    Spec::new("bgsave", Group::Server, "1.0.0", "Takes a snapshot in the background.")
         .args(&[token("schedule", "SCHEDULE").optional()])
-        .differs("Nothing is forked; the log before the snapshot is deleted.")
+        .differs("The process does not fork; the log before the snapshot is deleted.")
         .flags(FLAGS),
     bgsave,
 );
 
 /// LASTSAVE
 const LASTSAVE: NodeCommand = NodeCommand::new(
-    Spec::new("lastsave", Group::Server, "1.0.0", "Says when the last snapshot was taken.")
+    Spec::new("lastsave", Group::Server, "1.0.0", "Returns the Unix time of the last snapshot.")
         .tips(&["nondeterministic_output"])
         .categories(Categories::ADMIN.or(Categories::DANGEROUS))
         .flags(Flags::FAST.or(Flags::LOADING).or(Flags::STALE)),
@@ -44,8 +44,8 @@ const LASTSAVE: NodeCommand = NodeCommand::new(
 
 /// BGREWRITEAOF
 const BGREWRITEAOF: NodeCommand = NodeCommand::new(
-    Spec::new("bgrewriteaof", Group::Server, "1.0.0", "Has the log cut short by a snapshot.")
-        .differs("A snapshot takes the place of the log before it; nothing is written anew.")
+    Spec::new("bgrewriteaof", Group::Server, "1.0.0", "Compacts the log by taking a snapshot.")
+        .differs("A snapshot replaces the log before it; the log is not rewritten.")
         .flags(FLAGS),
     bgrewriteaof,
 );
@@ -59,7 +59,7 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
     saves.begin(Purpose::Save);
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Later(Box::pin(async move {
-        // The sender is a part of the node, like this client.
+        // Cannot fail: the sender lives as long as the node.
         let _ = ended.changed().await;
         if gateway.shard.saves.record(Purpose::Save).failed {
             return Err(replies::SAVE_FAILED);

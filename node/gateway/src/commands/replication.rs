@@ -1,4 +1,4 @@
-//! WAIT, WAITAOF and ROLE: how far the log has come on the other nodes.
+//! `WAIT`, `WAITAOF` and `ROLE`: replication progress of the shard's log.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -20,14 +20,15 @@ use crate::upstream::Link;
 
 pub(super) const COMMANDS: &[NodeCommand] = &[WAIT, WAITAOF, ROLE];
 
-/// How often a waiting client's followers are looked at.
+/// How often `WAIT` checks the followers' progress.
 const LOOK: Duration = Duration::from_millis(2);
 
 /// WAIT numreplicas timeout
 const WAIT: NodeCommand = NodeCommand::new(
     Spec::new("wait", Group::Generic, "3.0.0", "Waits until followers have this client's writes.")
         .categories(Categories::CONNECTION)
-        .differs("A write is on a majority before it is answered; this counts all that have it, and in a script none.")
+        .differs("A write is already on a quorum when it is acknowledged. Counts all followers that \
+         have it; in a script, none.")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .args(&[integer("numreplicas"), integer("timeout")])
         .flags(Flags::BLOCKING),
@@ -39,7 +40,8 @@ const WAITAOF: NodeCommand = NodeCommand::new(
     Spec::new("waitaof", Group::Generic, "7.2.0", "Waits until this client's writes are synced.")
         .categories(Categories::CONNECTION)
         .differs(
-            "Followers count with `appendfsync always` only: then they have synced what they have.",
+            "Followers count only with `appendfsync always`, which syncs every entry that \
+             they acknowledge.",
         )
         .args(&[integer("numlocal"), integer("numreplicas"), integer("timeout")])
         .flags(Flags::BLOCKING.or(Flags::NOSCRIPT)),
@@ -48,7 +50,7 @@ const WAITAOF: NodeCommand = NodeCommand::new(
 
 /// ROLE
 const ROLE: NodeCommand = NodeCommand::new(
-    Spec::new("role", Group::Server, "2.8.12", "Says whether the node leads, and who follows.")
+    Spec::new("role", Group::Server, "2.8.12", "Returns the node's replication role and its followers or leader.")
         .categories(Categories::ADMIN.or(Categories::DANGEROUS))
         .differs("Offsets are indexes of the shard's log.")
         .flags(Flags::FAST.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE)),
@@ -86,8 +88,8 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         return Ok(Outcome::Done);
     }
     Ok(Outcome::Later(Box::pin(async move {
-        // Only with `always` does having an entry mean having it synced; what followers have synced
-        // of it otherwise, nobody knows.
+        // Only with `always` does a replicated entry imply a synced one. Otherwise the followers'
+        // sync progress is unknown.
         let always = gateway.config.borrow().appendfsync() == AppendFsync::Always;
         let is_synced = Cell::new(always);
         let wait = async {
@@ -109,14 +111,14 @@ fn waitaof(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     })))
 }
 
-/// The end of a timeout in milliseconds; none for zero.
+/// Parses a timeout in milliseconds into a deadline. Zero means none.
 fn deadline_of(word: &[u8]) -> Result<Option<Instant>> {
     let millis = parse_i64(word).ok_or(replies::BAD_TIMEOUT)?;
     let millis = u64::try_from(millis).map_err(|_| replies::NEGATIVE_TIMEOUT)?;
     Ok((millis > 0).then(|| Instant::now() + Duration::from_millis(millis.min(u64::MAX >> 12))))
 }
 
-/// Syncs the log; false if that fails or takes longer.
+/// Syncs the log. Returns `false` on failure or if the deadline passes first.
 async fn sync_before(gateway: &Gateway, deadline: Option<Instant>) -> bool {
     let group = gateway.shard.group();
     let synced = group.sync();
@@ -142,8 +144,7 @@ async fn replicas(gateway: &Gateway, session: &Session, wanted: i64, deadline: O
     }
 }
 
-/// Does a wait to its end, or until `CLIENT UNBLOCK` ends it: as if its time were over, or with an
-/// error.
+/// Awaits `wait` unless `CLIENT UNBLOCK` interrupts it, either like a timeout or with an error.
 async fn unless_unblocked(session: &Session, wait: impl Future<Output = ()>) -> Result<()> {
     let (unblock, unblocked) = oneshot::channel();
     session.unblock.set(Some(unblock));

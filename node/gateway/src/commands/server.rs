@@ -21,9 +21,10 @@ const TIME: NodeCommand = NodeCommand::new(
 
 /// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]
 const SHUTDOWN: NodeCommand = NodeCommand::new(
-    Spec::new("shutdown", Group::Server, "1.0.0", "Hands leadership over and stops the node.")
+    Spec::new("shutdown", Group::Server, "1.0.0", "Transfers leadership and stops the node.")
         .differs(
-            "`SAVE`, `NOSAVE` and `FORCE` make no difference: what was acknowledged is in the log.",
+            "`SAVE`, `NOSAVE` and `FORCE` have no effect: every acknowledged write is already \
+             in the log.",
         )
         .args(&[
             one_of("save", &[token("nosave", "NOSAVE"), token("save", "SAVE")]).optional(),
@@ -50,7 +51,7 @@ fn time(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     Ok(Outcome::Done)
 }
 
-/// Every acknowledged write is in the log already, so that saving or not makes no difference.
+/// Every acknowledged write is already in the log, so there is nothing to save.
 fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     let (mut save, mut other, mut abort) = (0, 0, 0);
     for word in args.from(1) {
@@ -72,6 +73,6 @@ fn shutdown(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<O
         return Err(error);
     }
     cx.gateway.stop(Exit::Shutdown);
-    // The client learns that it worked by the end of its connection.
+    // On success there is no reply; the connection just closes.
     Ok(Outcome::Later(Box::pin(std::future::pending())))
 }

@@ -1,4 +1,4 @@
-//! SLOWLOG: the last commands that took longer than `slowlog-log-slower-than`.
+//! `SLOWLOG`: recent commands that took longer than `slowlog-log-slower-than`.
 
 use quoris_engine::spec::{Flags, Group, Spec, integer};
 use quoris_engine::{Args, CommandError, Result};
@@ -17,7 +17,7 @@ const UNSTEADY: &str = "nondeterministic_output";
 
 /// SLOWLOG subcommand
 const SLOWLOG: NodeCommand = NodeCommand::container(
-    Spec::new("slowlog", Group::Server, "2.2.12", "Knows the commands that were slow.")
+    Spec::new("slowlog", Group::Server, "2.2.12", "A container for slow log commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -27,7 +27,7 @@ subcommands!(SUBCOMMANDS: 4 = [GET, HELP, LEN, RESET]);
 
 /// SLOWLOG GET [count]
 const GET: NodeCommand = NodeCommand::new(
-    Spec::new("get", Group::Server, "2.2.12", "Returns slow commands, the newest first.")
+    Spec::new("get", Group::Server, "2.2.12", "Returns the slow log's entries, newest first.")
         .sub_args(&[integer("count").optional()])
         .flags(FLAGS)
         .complexity("O(N) where N is the number of entries returned")
@@ -45,7 +45,7 @@ const HELP: NodeCommand = NodeCommand::new(
 
 /// SLOWLOG LEN
 const LEN: NodeCommand = NodeCommand::new(
-    Spec::new("len", Group::Server, "2.2.12", "Counts the slow commands that are known.")
+    Spec::new("len", Group::Server, "2.2.12", "Returns the number of entries in the slow log.")
         .sub_args(&[])
         .flags(FLAGS)
         .tips(&[ALL_NODES, "response_policy:agg_sum", UNSTEADY]),
@@ -54,7 +54,7 @@ const LEN: NodeCommand = NodeCommand::new(
 
 /// SLOWLOG RESET
 const RESET: NodeCommand = NodeCommand::new(
-    Spec::new("reset", Group::Server, "2.2.12", "Forgets the slow commands.")
+    Spec::new("reset", Group::Server, "2.2.12", "Clears the slow log.")
         .sub_args(&[])
         .flags(FLAGS)
         .complexity("O(N) where N is the number of entries in the slowlog")
@@ -87,7 +87,7 @@ fn get(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Ou
     Ok(Outcome::Done)
 }
 
-/// Writes the last `count` commands of a log, or all if that is negative.
+/// Writes the newest `count` entries of a log, or all of them if `count` is negative.
 pub(super) fn show(log: &CommandLog, count: i64, reply: &mut Writer<'_>) {
     let count = usize::try_from(count).map_or(log.len(), |count| count.min(log.len()));
     reply.array(count);

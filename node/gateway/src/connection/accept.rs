@@ -1,4 +1,4 @@
-//! Accepts clients, and turns away those that may not come in.
+//! Accepts client connections and enforces `maxclients` and protected mode.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -19,30 +19,30 @@ use crate::gateway::Gateway;
 use crate::replies;
 use crate::session::Session;
 
-/// After a failed accept, for instance for want of file descriptors.
+/// Delay after a failed `accept`, for example when file descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// An address that clients connect to.
+/// The accept loop of one bound address.
 pub(crate) struct Listener<T: Transport> {
     inner: T::Listener,
-    /// The address, with the port that was taken.
+    /// The address with the port that was actually bound.
     pub(crate) address: SocketAddr,
     is_encrypted: bool,
 }
 
-/// What is known of a connection before anything was said.
+/// Properties of a connection that are known before its first command.
 struct Arrival {
     peer: SocketAddr,
     local: SocketAddr,
     descriptor: i32,
     is_encrypted: bool,
-    /// Whom its certificate is for.
+    /// The common name in the client's TLS certificate.
     name: Option<Vec<u8>>,
     /// Issued for the TLS handshake, if there was one.
     ticket: Option<Ticket>,
 }
 
-/// Opens an address; port 0 takes any free one.
+/// Binds an address. Port 0 selects a free port.
 pub(crate) async fn listen<T: Transport>(
     transport: &T,
     address: IpAddr,
@@ -55,7 +55,7 @@ pub(crate) async fn listen<T: Transport>(
 }
 
 impl<T: Transport> Listener<T> {
-    /// Accepts until it is dropped. Those who are still agreeing on keys are let go then.
+    /// Accepts connections until dropped, which also aborts TLS handshakes in progress.
     pub(crate) async fn run(mut self, gateway: Rc<Gateway>) {
         let mut arriving = JoinSet::new();
         loop {
@@ -71,7 +71,7 @@ impl<T: Transport> Listener<T> {
                         }
                     }
                     Err(error) => {
-                        tracing::warn!("accept a client at {}: {error}", self.address);
+                        tracing::warn!(address = %self.address, %error, "failed to accept a client connection");
                         tokio::time::sleep(PAUSE).await;
                     }
                 },
@@ -88,7 +88,7 @@ impl<T: Transport> Listener<T> {
         arriving: &mut JoinSet<()>,
     ) {
         if is_full && self.is_encrypted {
-            // It would understand no reply before it has agreed on keys, and that is too much work now.
+            // An error reply would need a TLS handshake first, which is too expensive at the limit.
             let rejected = &gateway.stats.connections_rejected;
             rejected.set(rejected.get() + 1);
             return;
@@ -127,7 +127,8 @@ impl<T: Transport> Listener<T> {
 }
 
 impl Gateway {
-    /// Serves somebody at `peer` whose words another part of the process passes on.
+    /// Serves an in-memory connection that another part of the process relays for a client at
+    /// `peer`.
     pub fn admit(self: &Rc<Self>, stream: DuplexStream, peer: SocketAddr) {
         if count(self) {
             return turn_away(self, stream, replies::MAX_CLIENTS);
@@ -142,14 +143,14 @@ impl Gateway {
     }
 }
 
-/// Counts a client that has come. True if there are too many.
+/// Counts a new connection. Returns `true` if `maxclients` has been reached.
 fn count(gateway: &Gateway) -> bool {
     let received = &gateway.stats.connections_received;
     received.set(received.get() + 1);
     gateway.free_client_slots() == 0
 }
 
-/// Serves a client whose words can be understood.
+/// Creates the session and task for a connection, after its TLS handshake if it has one.
 fn enter(gateway: &Rc<Gateway>, stream: impl Socket + 'static, arrival: Arrival) {
     let config = gateway.config.borrow();
     if gateway.protected_mode_denies(arrival.peer.ip()) {
@@ -180,7 +181,7 @@ fn turn_away(gateway: &Gateway, mut stream: impl Socket + 'static, reason: Comma
     let rejected = &gateway.stats.connections_rejected;
     rejected.set(rejected.get() + 1);
     tokio::task::spawn_local(async move {
-        // Whether it hears the reason or not, the client is gone afterwards.
+        // Best effort: the connection is closed either way.
         let _ = stream.write_all(format!("-{reason}\r\n").as_bytes()).await;
         let _ = stream.shutdown().await;
     });

@@ -1,5 +1,5 @@
-//! The addresses at which clients are served. `CONFIG SET` may change them while the node runs; those
-//! who are connected stay.
+//! The client listeners. `CONFIG SET` can rebind them at runtime without closing existing
+//! connections.
 
 use std::cell::RefCell;
 use std::io;
@@ -14,19 +14,17 @@ use tokio::task::JoinSet;
 use super::accept::listen;
 use crate::gateway::Gateway;
 
-/// An address cannot be opened.
+/// A client address cannot be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("{directive} {}: cannot listen at {address}: {source}; choose another with --{directive} or --bind", address.port())]
 pub struct CannotListen {
-    /// The directive that says which port.
+    /// The directive that configures the port.
     pub directive: &'static str,
-    /// The address.
     pub address: SocketAddr,
-    /// The operating system's answer.
     pub source: io::Error,
 }
 
-/// The ports that clients connect to; 0 for none.
+/// The client ports; 0 means disabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ports {
     /// `port`.
@@ -36,36 +34,36 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Those that a node is told to open.
+    /// Returns the configured ports.
     pub fn of(config: &Config) -> Self {
         Ports { plain: config.port(), tls: config.tls_port() }
     }
 
-    /// The one that most clients connect to.
+    /// Returns the plain port, or the TLS port if that is disabled.
     pub fn main(self) -> u16 {
         if self.plain == 0 { self.tls } else { self.plain }
     }
 }
 
-/// An address that has been opened, and that nobody accepts clients at yet.
+/// A bound address that is not accepting connections yet.
 pub struct Door {
-    /// With the port that was taken.
+    /// The address with the port that was actually bound.
     pub address: SocketAddr,
     accept: Box<dyn FnOnce(Rc<Gateway>) -> LocalBoxFuture<'static, ()>>,
 }
 
 type Opened = Result<(Vec<Door>, Ports), CannotListen>;
-/// Opens addresses at some ports.
+/// Binds addresses at the given ports. Boxed to erase the transport type.
 type Open = dyn Fn(Vec<(IpAddr, bool)>, Ports) -> LocalBoxFuture<'static, Opened>;
 
-/// All of them.
+/// Binds client addresses and owns their accept tasks.
 pub struct Doors {
     open: Box<Open>,
     accepting: RefCell<JoinSet<()>>,
 }
 
 impl Doors {
-    /// None yet; they will be opened on this network.
+    /// Creates an empty set that will bind on `transport`.
     pub fn new<T: Transport>(transport: &T) -> Self {
         let transport = transport.clone();
         let open = move |binds, ports| -> LocalBoxFuture<'static, Opened> {
@@ -74,11 +72,11 @@ impl Doors {
         Doors { open: Box::new(open), accepting: RefCell::default() }
     }
 
-    /// Opens addresses, each with whether it may be missing, and says at which ports. If there is to be
-    /// none, any free one is taken.
+    /// Binds the addresses, each paired with whether it is optional, and returns the listeners and
+    /// their ports. If both ports are 0, a free plain port is chosen.
     ///
     /// # Errors
-    /// [`CannotListen`].
+    /// Fails if a required address cannot be bound.
     pub async fn open(
         &self,
         binds: &[(IpAddr, bool)],
@@ -87,7 +85,7 @@ impl Doors {
         (self.open)(binds.to_vec(), ports).await
     }
 
-    /// Lets clients in.
+    /// Starts accepting connections on `listeners`.
     pub(crate) fn accept(&self, gateway: &Rc<Gateway>, doors: Vec<Door>) {
         let mut accepting = self.accepting.borrow_mut();
         for door in doors {
@@ -95,14 +93,15 @@ impl Doors {
         }
     }
 
-    /// Closes all of them.
+    /// Stops accepting and closes all listeners.
     pub(crate) async fn close(&self) {
         let mut accepting = self.accepting.take();
         accepting.shutdown().await;
     }
 }
 
-/// Keeps the doors open until it is dropped: those who accept clients hold the node, which holds them.
+/// Aborts the accept tasks when dropped. This breaks the reference cycle between them and the
+/// gateway.
 pub(crate) async fn keep_open(gateway: Rc<Gateway>) {
     struct Closing(Rc<Gateway>);
 

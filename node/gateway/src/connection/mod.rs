@@ -1,9 +1,9 @@
-//! The task of one connection: reads the socket, hands over what arrived, sends what the end of
-//! the turn could not.
+//! The connection task: reads the socket, passes input to the dispatcher, and sends any output that
+//! the flusher could not.
 //!
-//! The rules that make it fast: one `recv` and one `send` per readiness, one read
-//! buffer for all connections, and nothing is read while output is pending. A connection owns
-//! memory only while a command is incomplete or waits.
+//! For speed it makes one `recv` and one `send` per readiness event, uses a read buffer shared by
+//! all connections, and reads nothing while output is pending. A connection owns an input buffer
+//! only while a command is incomplete or waiting.
 
 mod accept;
 mod doors;
@@ -30,7 +30,7 @@ use crate::dispatch::process;
 use crate::gateway::{Gateway, READ_BYTES};
 use crate::session::{Ending, Hold, Session};
 
-/// While a command answers later, its connection takes in at most this much more.
+/// Limit on input buffered while a command is blocked or running asynchronously.
 const AHEAD_BYTES: usize = 1 << 20;
 
 /// Serves a connection until it ends.
@@ -43,7 +43,7 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     });
     let end = polls.await;
     if let Err(error) = end {
-        tracing::debug!(client = session.id, "close the connection: {error}");
+        tracing::debug!(client = session.id, %error, "closing the connection after an I/O error");
     }
     session.kill();
     session.hang_up();
@@ -57,17 +57,15 @@ pub(crate) async fn serve(gateway: Rc<Gateway>, session: Rc<Session>) {
     gateway.sessions.remove(session.id);
 }
 
-/// What the task has at hand.
 struct Connection<'a> {
     gateway: &'a Rc<Gateway>,
     session: &'a Rc<Session>,
 }
 
-/// How a read went.
+/// The result of one socket read.
 enum Received {
-    /// The peer has closed.
+    /// The peer closed the connection.
     End,
-    /// So many bytes.
     Some(usize),
 }
 
@@ -141,7 +139,8 @@ impl Connection<'_> {
         }
     }
 
-    /// Reads once and runs what has arrived. True if there may be more to read at once.
+    /// Reads once and executes the input. Returns `true` if the read filled the buffer, so more may
+    /// be available.
     fn poll_receive(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         if self.session.input_bytes() > 0 {
             return self.poll_receive_more(cx);
@@ -166,7 +165,7 @@ impl Connection<'_> {
         Poll::Ready(Ok(received.len() == READ_BYTES))
     }
 
-    /// The same behind the beginning of a command that arrived earlier.
+    /// Like `poll_receive`, when the session already holds part of a command.
     fn poll_receive_more(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let received = ready!(self.poll_append(cx))?;
         let Received::Some(count) = received else {
@@ -184,7 +183,7 @@ impl Connection<'_> {
         Poll::Ready(Ok(count >= READ_BYTES))
     }
 
-    /// Runs what is in the connection's own buffer.
+    /// Executes the commands in the session's own input buffer.
     fn run_input(&self) {
         let session = self.session;
         session.has_unrun.set(false);
@@ -199,11 +198,11 @@ impl Connection<'_> {
         session.has_unrun.set(!progress.wants_more);
     }
 
-    /// Asks to be woken when something arrives, while output or a batch is on its way. Something
-    /// that has arrived already waits its turn.
+    /// Registers for read readiness while output or a batch is pending. Input that is already
+    /// available is buffered for later.
     fn poll_park(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A client that has said its last word still gets its replies: its end is noticed again
-        // when they are out.
+        // A client that half-closed its socket still gets its replies. The EOF is seen again after
+        // they are sent.
         if let Received::Some(count) = ready!(self.poll_append(cx))? {
             self.count(count);
             self.session.has_unrun.set(true);
@@ -225,11 +224,11 @@ impl Connection<'_> {
         Poll::Ready(Ok(Received::Some(received.len())))
     }
 
-    /// Waits for a command that answers later, and notices if the client goes away meanwhile.
+    /// Polls the asynchronous command, and detects a disconnect in the meantime.
     fn poll_later(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
         let mut later = session.later.borrow_mut();
-        let future = later.as_mut().expect("a connection held for later has what it waits for");
+        let future = later.as_mut().expect("a connection parked for an asynchronous command has its future");
         if let Poll::Ready(result) = future.as_mut().poll(cx) {
             *later = None;
             drop(later);
@@ -256,7 +255,7 @@ impl Connection<'_> {
         Poll::Pending
     }
 
-    /// Waits for a key, and notices if the client goes away meanwhile.
+    /// Buffers input and detects a disconnect while the client is blocked on keys.
     fn poll_blocked(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = self.session;
         session.stall();
@@ -272,7 +271,7 @@ impl Connection<'_> {
         Poll::Pending
     }
 
-    /// Accounts for received bytes, and reads the clock after them.
+    /// Accounts for received bytes and returns the time just after their arrival.
     fn count(&self, bytes: usize) -> Instant {
         let (session, stats) = (self.session, &self.gateway.stats);
         session.bytes_in.set(session.bytes_in.get() + bytes as u64);

@@ -24,7 +24,7 @@ const BUDGET: &[u8] = b"quoris.budget";
 const BUDGET_STEP: u64 = 1 << 20;
 
 impl Runner<'_> {
-    /// Decides about a write that joins the batch next, and reserves its memory if it is admitted.
+    /// Decides whether a write may join the batch, and reserves its memory if so.
     #[inline(never)]
     pub(super) fn admit_command(
         &self,
@@ -103,7 +103,7 @@ fn include_request(estimate: &mut Estimate, bytes: usize) {
 }
 
 impl Gateway {
-    /// Limits what the writes that join the batch from here on may allocate.
+    /// Adds a memory budget that limits the writes that join the batch from here on.
     pub(crate) fn add_budget(&self) {
         if self.shard.engine_version() < version::RESOURCE_LIMITS {
             return;
@@ -117,7 +117,7 @@ impl Gateway {
         turn.budget = Some(total);
         let (number, total) = (self.registry.number_of(BUDGET), total.to_string());
         let limit = self.shard.script_memory_limit().to_string();
-        turn.add_internal(number.expect("the engine has it"), |payload| {
+        turn.add_internal(number.expect("the engine declares this command"), |payload| {
             encode_command(payload, [BUDGET, total.as_bytes(), limit.as_bytes()].into_iter());
         });
     }

@@ -1,5 +1,5 @@
-//! Finds commands in what a client sent, a handful at a time, so that the memory of their keys can
-//! be fetched while the first of them runs.
+//! Parses commands in chunks, so that the memory of their keys can be prefetched while the first
+//! one runs.
 
 use quoris_engine::{AHEAD, Args, Engine, Prepared, Upcoming};
 use quoris_resp::{Limits, Parsed, ProtocolError, Span};
@@ -7,37 +7,36 @@ use quoris_resp::{Limits, Parsed, ProtocolError, Span};
 use crate::registry::{Meaning, Registry, Renamed};
 use crate::session::Input;
 
-/// A command that has been found and has not run.
+/// A parsed command that has not run yet.
 #[derive(Default)]
 pub(crate) struct Found {
     spans: Vec<Span>,
-    /// The words of an inline request, whose quotes have been resolved.
+    /// The unquoted arguments of an inline request.
     words: Vec<u8>,
     is_inline: bool,
-    /// Where in the input it begins and ends.
+    /// Its byte range in the input.
     pub(super) start: usize,
     pub(super) end: usize,
-    /// Its number in the registry; none if it is unknown or has a wrong number of words.
+    /// Its registry index; `None` if the command is unknown or has the wrong arity.
     pub(super) number: Option<u16>,
     pub(super) prepared: Option<Prepared>,
 }
 
 impl Found {
-    /// Its words.
     #[inline]
     pub(super) fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         let bytes = if self.is_inline { &self.words } else { &input[self.start..self.end] };
         Args::new(bytes, &self.spans).prepared(self.prepared)
     }
 
-    /// The request as it came, unless it was typed inline.
+    /// Returns the RESP encoding as received, or `None` for an inline request.
     #[inline]
     pub(super) fn encoded<'a>(&'a self, input: &'a [u8]) -> Option<(&'a [u8], &'a [Span])> {
         (!self.is_inline).then(|| (&input[self.start..self.end], &self.spans[..]))
     }
 
-    /// Makes it a request under the command's own name, as if it had been typed so. False if its name has
-    /// been taken away.
+    /// Undoes `rename-command` by substituting the command's original name. Returns `false` if the
+    /// name was disabled or renamed away.
     #[inline(never)]
     fn restore_name(&mut self, renamed: &Renamed, input: &[u8]) -> bool {
         let meaning = renamed.meaning(&self.args(input)[0]);
@@ -52,33 +51,31 @@ impl Found {
     }
 }
 
-/// What follows the commands of a chunk.
+/// Why parsing of a chunk stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tail {
-    /// Perhaps more commands.
+    /// The chunk is full; more commands may follow.
     More,
-    /// The beginning of a command, or nothing.
+    /// An incomplete command, or the end of the input.
     Incomplete,
-    /// Something that breaks the protocol.
     Broken(ProtocolError),
 }
 
-/// Commands that are looked at together. One serves all connections of a node.
+/// Commands that are parsed and prefetched together. All connections of a node share one chunk.
 #[derive(Default)]
 pub(crate) struct Chunk {
     places: [Found; AHEAD],
     len: usize,
-    /// Where in the input the tail begins.
+    /// Offset in the input after the last parsed command.
     pub(super) end: usize,
 }
 
 impl Chunk {
-    /// The commands that were found.
     pub(super) fn found(&self) -> &[Found] {
         &self.places[..self.len]
     }
 
-    /// Looks for up to `most` commands from `from` on.
+    /// Parses up to `limit` commands, starting at offset `from`.
     pub(super) fn parse(
         &mut self,
         state: &mut Input,
@@ -126,8 +123,8 @@ impl Chunk {
         Tail::More
     }
 
-    /// Computes slot and hash of the first key of every command, and asks for the memory that
-    /// reads will need; for writes, that happens when they are applied.
+    /// Computes the slot and hash of each command's first key, and prefetches memory for reads.
+    /// Writes are prefetched when they are applied.
     pub(super) fn prepare(&mut self, engine: &Engine, registry: &Registry, input: &[u8], db: u16) {
         let is_pipeline = self.len > 1;
         let (mut upcoming, mut reads) = ([None; AHEAD], 0);

@@ -3,7 +3,8 @@
 //! A read hides only what has expired at the last applied timestamp. Hiding a key by the local clock
 //! would not be linearizable: an entry that is still replicating, or the next leader with a slower
 //! clock, could extend the key's lifetime afterwards. So when the clock has passed a deadline that a
-//! read can observe, the connection waits ([`Hold::Expiry`]) until an entry with the current time has
+//! read can observe, the connection waits ([`ParkReason::Expiry`]) until an entry with the current
+//! time has
 //! been applied. Followers never wait: they see an expiry when it reaches them through the log.
 
 use quoris_engine::commands::reads_by_pattern;
@@ -41,7 +42,7 @@ impl Runner<'_> {
     }
 
     fn sees_pending_expiry(&mut self, entry: &Entry, args: &Args<'_>, db: u16) -> bool {
-        // A read behind a write of its connection runs at the timestamp of that write's entry.
+        // A read pipelined after a write runs at the timestamp of that write's entry.
         !self.has_batch
             && !self.session.time_committed.get()
             && self.decides_expiry()

@@ -1,18 +1,18 @@
-//! From bytes to commands, and from commands to where they run.
+//! Parses a connection's input and dispatches each command.
 //!
-//! A connection hands over what it has read. Commands are parsed sixteen at a time and run in
-//! order, each after the checks of Redis's `processCommand`, in Redis's order: does it exist, has
-//! it enough words, may this client call it, is its slot here, is it held back by a pause.
+//! Commands are parsed sixteen at a time and run in order. Each passes the checks of Redis's
+//! `processCommand` in the same order: existence, arity, permissions, slot ownership and client
+//! pause.
 //!
 //! ```text
-//! reads         run at once while this node's lease holds
-//! writes        join the turn's batch, and the connection is held until that has been applied
-//! reads behind  a write of the same pipeline join the batch too, as riders
-//! node commands run at once; behind a write of the same pipeline, when that has been applied
+//! reads            run immediately while this node holds the leader lease
+//! writes           join the open batch; the connection is parked until it is applied
+//! pipelined reads  that follow a write join the batch too, but are not logged
+//! node commands    run immediately, or after the batch if they follow a write
 //! ```
 //!
-//! A command that can neither run nor be refused stops the pipeline: it stays in the input, and
-//! the connection looks at it again when what it waits for has happened.
+//! A command that can be neither run nor rejected yet stops the pipeline. It stays in the input
+//! buffer and is dispatched again when the connection is unparked.
 
 mod admission;
 mod chunk;
@@ -38,22 +38,22 @@ use crate::observe::Ran;
 use crate::observe::slots::SlotUse;
 use crate::session::{Hold, ReplyMode, Session};
 
-/// A pipeline pauses when it has produced this much output, until that has been sent.
+/// A pipeline pauses after producing this many bytes of output, until they are sent.
 pub(crate) const OUTPUT_PAUSE: usize = 1 << 20;
 
-/// Bytes of pending output at which an unauthenticated connection pauses. Also bounds its work per turn.
+/// Bytes of pending output at which an unauthenticated connection pauses. Also bounds its work per
+/// event loop iteration.
 const UNAUTHENTICATED_OUTPUT_PAUSE: usize = 4 << 10;
 
-/// How far a connection got with its input.
+/// How much of a connection's input was processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// Bytes that are done with.
     pub(crate) consumed: usize,
-    /// Whether what remains is only the beginning of a command.
+    /// The remaining input is an incomplete command.
     pub(crate) wants_more: bool,
 }
 
-/// Runs what can be run of `input`, which was received before `now`.
+/// Dispatches as much of `input` as possible. All of it was received before `now`.
 pub(crate) fn process(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,
@@ -76,7 +76,7 @@ pub(crate) fn process(
     if hold != Hold::Free {
         gateway.hold(session, hold);
     }
-    // Output ahead of a batch goes out with the batch's.
+    // Output that precedes a batch is sent together with the batch's replies.
     if has_output && !has_batch {
         gateway.flusher.mark(session);
     }
@@ -151,8 +151,8 @@ fn walk(
     }
 }
 
-/// Remembers a command that is done with if it was large, or if `reply` is: the bytes of its reply, as
-/// far as that does not come with a batch.
+/// Records a dispatched command's request and reply sizes for the slot statistics, hot keys and
+/// command logs. `reply` excludes replies that are produced later by a batch.
 #[inline]
 fn weigh(gateway: &Gateway, session: &Session, found: &Found, input: &[u8], reply: usize) {
     let (observe, request) = (&gateway.observe, found.end - found.start);
@@ -175,7 +175,8 @@ fn weigh(gateway: &Gateway, session: &Session, found: &Found, input: &[u8], repl
     }
 }
 
-/// Takes a reply back that the client has asked not to get.
+/// Applies `CLIENT REPLY`: discards the reply that starts at `reply_start` if the client suppressed
+/// it.
 #[inline]
 pub(crate) fn silence(session: &Session, output: &mut Vec<u8>, mark: usize) {
     match session.reply_mode.get() {

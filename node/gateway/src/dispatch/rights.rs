@@ -1,4 +1,4 @@
-//! Whether the client may: who has not authenticated, or is a user with limits.
+//! Authentication and ACL checks for clients that are unauthenticated or restricted.
 
 use quoris_engine::spec::Flags;
 use quoris_engine::{Args, version};
@@ -10,7 +10,7 @@ use crate::session::Hold;
 use crate::users::{Context, RIGHTS_OF_SCRIPTS};
 
 impl Runner<'_> {
-    /// Refuses a command that the client may not run; nothing if it may.
+    /// Rejects the command if the client may not run it. Returns `None` if it may.
     #[inline(never)]
     pub(super) fn check_client(
         &mut self,
@@ -30,14 +30,14 @@ impl Runner<'_> {
         let is_in_multi = session.is_in_multi();
         let Err(refusal) = self.gateway.check_rights(session, entry, args) else {
             if is_in_multi && matches!(entry.role, Role::Queued | Role::ConfigSet) {
-                // Options are looked at when it runs.
+                // Options are checked when the transaction runs.
                 return None;
             }
             let refused = session.check_options(entry, args).err();
             return refused.map(|error| self.refuse(entry, &error, output));
         };
         if self.has_batch && !is_in_multi {
-            // It is refused in its turn, and noted once.
+            // Wait for the batch, so that the denial is sent in order and logged only once.
             return Some(Step::Stop(Hold::Batch));
         }
         let context = if is_in_multi { Context::Multi } else { Context::TopLevel };
@@ -45,7 +45,7 @@ impl Runner<'_> {
         Some(self.refuse(entry, &refusal.error, output))
     }
 
-    /// Has the scripts that join the turn's batch next run with the rights of this client.
+    /// Makes the scripts that join the open batch next run with this client's permissions.
     pub(super) fn act_for_client(&self) {
         let mut turn = self.gateway.turn.borrow_mut();
         let user = self.session.user().filter(|user| !user.script_rights.is_unlimited());
@@ -53,7 +53,7 @@ impl Runner<'_> {
             return;
         }
         let number = self.gateway.registry.number_of(RIGHTS_OF_SCRIPTS);
-        let number = number.expect("the engine has it");
+        let number = number.expect("the engine declares this command");
         let catalogue = self.gateway.registry.catalogue();
         turn.act_for(user.as_ref().map(|user| user.before_scripts(catalogue)), number);
     }

@@ -1,4 +1,4 @@
-//! Whether a command may run on this node, and where else it should go.
+//! Decides whether a command runs on this node, waits, or is redirected or rejected.
 
 use quoris_cluster::Route;
 use quoris_engine::commands::check_slots;
@@ -12,7 +12,7 @@ use crate::session::Hold;
 use crate::transactions::Transaction;
 
 impl Runner<'_> {
-    /// Decides about a command of the engine. `first`: the slot of its first key, if known.
+    /// Routes an engine command. `first` is the slot of its first key, if known.
     #[inline]
     pub(super) fn verdict(
         &mut self,
@@ -43,7 +43,7 @@ impl Runner<'_> {
         }
     }
 
-    /// The same for a command that does not run yet, so that the lease is not asked for.
+    /// Routes a command that is only being queued after `MULTI`, which needs no lease.
     pub(super) fn verdict_to_queue(
         &mut self,
         entry: &Entry,
@@ -54,7 +54,7 @@ impl Runner<'_> {
         let standing = Standing { reads: true, ..self.standing() };
         let verdict = self.verdict_as(standing, entry, args, first, writes);
         let verdict = self.if_known_to_all(verdict, entry);
-        // What is queued occupies memory, whatever it is.
+        // Queuing any command takes memory.
         match verdict {
             Verdict::Here if self.gateway.shard.is_out_of_memory() => {
                 Verdict::Refuse(error::OUT_OF_MEMORY)
@@ -63,7 +63,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Refuses what replicas of the release before would stop at.
+    /// Rejects a command that is newer than the shard's engine version, because older replicas
+    /// could not apply it.
     #[inline]
     fn if_known_to_all(&self, verdict: Verdict, entry: &Entry) -> Verdict {
         match verdict {
@@ -76,7 +77,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Refuses what needs memory when there is none.
+    /// Rejects a `denyoom` write while the shard is out of memory.
     #[inline]
     fn if_there_is_room(&self, verdict: Verdict, entry: &Entry, writes: bool) -> Verdict {
         let needs_room = writes && entry.has(Flags::DENYOOM);
@@ -133,7 +134,7 @@ impl Runner<'_> {
         self.decide_slot(slot, writes, !writes, standing)
     }
 
-    /// `wants_lease`: what runs depends on the applied state.
+    /// Routes by slot. `wants_lease` is set if the result depends on the applied state.
     pub(super) fn decide_slot(
         &mut self,
         slot: Slot,
@@ -141,7 +142,7 @@ impl Runner<'_> {
         wants_lease: bool,
         standing: Standing,
     ) -> Verdict {
-        // A node that joins its shard has no more than a part of the data.
+        // A learner has only part of the data, and a diverged replica has the wrong data.
         let shard = &self.gateway.shard;
         let has_all = !shard.verifying.is_wrong() && shard.group().votes();
         let may_read = self.session.readonly.get() && has_all;
@@ -168,8 +169,9 @@ impl Runner<'_> {
         }
     }
 
-    /// A command without keys cannot be redirected: reads run on any node, as in Redis. They wait
-    /// where nobody leads, which is also how a node begins that has yet to apply its own log.
+    /// Routes a command without keys, which cannot be redirected. As in Redis, reads run on any
+    /// node. They wait while there is no leader, which includes a starting node that has not
+    /// applied its log yet.
     fn decide_keyless(&mut self, writes: bool, standing: Standing) -> Verdict {
         if self.gateway.shard.verifying.is_wrong() {
             return Verdict::Refuse(replies::WRONG_STATE);
@@ -182,7 +184,7 @@ impl Runner<'_> {
         }
         let group = self.gateway.shard.group();
         if group.is_leader() {
-            // It is about to begin, or to end.
+            // Leadership is not confirmed yet, or is being transferred.
             return self.wait(Hold::Leader);
         }
         match (group.leader().is_some(), writes) {
@@ -196,11 +198,11 @@ impl Runner<'_> {
         }
     }
 
-    /// Decides about a command on the channels of a shard: any of its nodes will do.
+    /// Routes a command on shard channels, which any replica of the shard can serve.
     pub(super) fn channel_verdict(&mut self, entry: &Entry, args: &Args<'_>) -> Verdict {
         let slot = match slot_of(entry, args, None, self.gateway.is_single_shard.get()) {
             Ok(Some(slot)) => slot,
-            // It names none: it is about all that the client has.
+            // Without a channel argument it applies to the client's own subscriptions.
             Ok(None) => return Verdict::Here,
             Err(error) => return Verdict::Refuse(error),
         };
@@ -215,8 +217,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Decides about a transaction. `watches`: it depends on watched keys, so that even one that
-    /// only writes wants the lease.
+    /// Routes a transaction. If `watches` is set it depends on the applied state, so it needs the
+    /// lease even if it writes.
     pub(super) fn verdict_on(&mut self, transaction: &Transaction, watches: bool) -> Verdict {
         if !transaction.needs_data() && !watches {
             return Verdict::Here;
@@ -239,7 +241,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Waits, unless the command has been waiting for too long.
+    /// Parks the command, or rejects it with `CLUSTERDOWN` if it has waited too long.
     #[cold]
     pub(super) fn wait(&mut self, hold: Hold) -> Verdict {
         if self.has_batch() {
@@ -251,7 +253,8 @@ impl Runner<'_> {
         Verdict::Wait(hold)
     }
 
-    /// Whether the connection's first command has been held back for longer than anybody waits.
+    /// Whether the connection's next command has waited longer than the leaderless timeout. The
+    /// first call starts the timer.
     pub(super) fn has_waited_too_long(&self) -> bool {
         let since = self.session.leaderless.get().unwrap_or(self.now);
         self.session.leaderless.set(Some(since));
@@ -264,7 +267,7 @@ impl Runner<'_> {
     }
 }
 
-/// The one slot of a command's keys; none if it has no keys.
+/// Returns the common slot of a command's keys, or `None` if it has no keys.
 pub(crate) fn slot_of(
     entry: &Entry,
     args: &Args<'_>,
@@ -278,7 +281,7 @@ pub(crate) fn slot_of(
     }
     let mut words = Vec::new();
     for spec in entry.command.spec.key_specs.iter().flatten() {
-        // A request that does not fit fails in the handler, with the handler's words.
+        // A malformed command fails in its handler, with the handler's error message.
         let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
     }
     let mut slots = words.iter().map(|word| Slot::of_key(args.get(*word)));

@@ -1,4 +1,4 @@
-//! One command after another: the checks, and then the command.
+//! Checks and executes a connection's commands, one at a time.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,30 +25,30 @@ use crate::session::{Hold, Session};
 use crate::tally::Tally;
 use crate::turn::{Batch, Request, spans_of};
 
-/// What became of a command.
+/// How the pipeline continues after a command.
 pub(super) enum Step {
-    /// It is done with.
+    /// The command was consumed; continue with the next one.
     Next,
-    /// It has not run, and waits.
+    /// The command did not run. Park the connection and retry the command later.
     Stop(Hold),
-    /// It is done with, and the next ones wait.
+    /// The command was consumed. Park the connection before the next one.
     Done(Hold),
-    /// It was the connection's last.
+    /// Close the connection after the reply.
     Close,
 }
 
-/// Whether a command may run here and now.
+/// Whether a command can run on this node now.
 pub(super) enum Verdict {
     Here,
     Refuse(CommandError),
     Wait(Hold),
 }
 
-/// What this node is to its shard at a moment.
+/// A snapshot of this node's leadership, cached while a connection's input is processed.
 #[derive(Clone, Copy)]
 pub(super) struct Standing {
     pub(super) leads: bool,
-    /// Reads may be answered.
+    /// The leader lease is valid, so reads are linearizable.
     pub(super) reads: bool,
     /// Something in the selected database may be due to expire.
     pub(super) has_pending_expiry: bool,
@@ -61,7 +61,7 @@ pub(super) struct Runner<'a> {
     pub(super) now: Instant,
     pub(super) now_ms: u64,
     standing: Option<Standing>,
-    /// A write of this pipeline is in the turn's batch.
+    /// A write of this pipeline is in the open batch.
     pub(super) has_batch: bool,
     pub(super) tally: Tally<'a>,
     pub(super) ran: u64,
@@ -87,7 +87,7 @@ impl<'a> Runner<'a> {
         self.has_batch
     }
 
-    /// Closes the accounts; true if the connection has to wait for the turn's batch.
+    /// Updates the statistics. Returns `true` if the connection must wait for the open batch.
     pub(super) fn finish(mut self) -> bool {
         self.tally.close();
         let session = self.session;
@@ -102,7 +102,7 @@ impl<'a> Runner<'a> {
         self.has_batch
     }
 
-    /// Runs one command, if it can be run.
+    /// Checks, routes and executes one command.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub(super) fn step(&mut self, found: &Found, input: &[u8], output: &mut Vec<u8>) -> Step {
@@ -155,7 +155,7 @@ impl<'a> Runner<'a> {
             return Step::Stop(Hold::Paused);
         }
         if self.has_batch && as_read.is_some() {
-            // In its turn it can pause; inside an entry it could not.
+            // Run the script after the batch: it can yield there, but not inside an entry.
             return Step::Stop(Hold::Batch);
         }
         if (writes || self.has_batch) && self.gateway.turn.borrow().is_full() {
@@ -206,8 +206,9 @@ impl<'a> Runner<'a> {
         Step::Next
     }
 
-    /// What a script runs as that states that it never writes, or has been called so that it cannot;
-    /// and what clients send to any node, where that does not lead its shard.
+    /// Returns the read-only variant to run instead of a scripting command. That applies if the
+    /// script is declared or called read-only, or if this node is a follower or a replica of an
+    /// upstream master.
     #[inline]
     pub(super) fn as_read(&self, entry: &Entry, args: &Args<'_>) -> Option<AsRead> {
         let command = entry.as_read?;
@@ -221,7 +222,8 @@ impl<'a> Runner<'a> {
             .then_some(AsRead { command, because: ReadsBecause::Follows })
     }
 
-    /// Whether a script can run on a node that does not lead, if another one does.
+    /// Whether a follower runs this script itself: a leader is known, and the script has no keys or
+    /// the connection is `READONLY`.
     #[cold]
     fn may_run_here(&self, entry: &Entry, args: &Args<'_>) -> bool {
         let has_keys = || !matches!(slot_of(entry, args, None, true), Ok(None));
@@ -229,7 +231,7 @@ impl<'a> Runner<'a> {
             && (self.session.readonly.get() || !has_keys())
     }
 
-    /// Something has run that may have changed what this node is to its shard.
+    /// Discards the cached [`LeaderState`] after a command that may have changed it.
     pub(super) fn forget_standing(&mut self) {
         self.standing = None;
     }
@@ -261,7 +263,7 @@ impl<'a> Runner<'a> {
 
     #[cold]
     fn wait_for_entries(&mut self, entry: &Entry, args: Args<'_>) -> Step {
-        // Whether it was slow shows when it is served.
+        // The slow log check happens when the client is served.
         let (session, db) = (self.session, self.session.db.get());
         self.gateway.observed(&Ran { session, entry, args, db, time: None });
         let engine = self.gateway.shard.engine.borrow();
@@ -301,7 +303,7 @@ impl<'a> Runner<'a> {
         time
     }
 
-    /// Runs a script that only reads, where it cannot pause.
+    /// Runs a read-only script to completion, without yielding.
     fn read_script(
         &mut self,
         db: u16,
@@ -310,7 +312,7 @@ impl<'a> Runner<'a> {
         args: Args<'_>,
         output: &mut Vec<u8>,
     ) -> Option<Duration> {
-        // By now it may be another node that leads.
+        // Leadership may have changed since the script was queued.
         let because = self.as_read(entry, &args).map_or(ReadsBecause::Follows, |it| it.because);
         self.tally.before(entry);
         self.gateway.observed_ahead(self.session, entry, args, db);
@@ -329,7 +331,7 @@ impl<'a> Runner<'a> {
         let Some(handler) = entry.handler else { return Step::Next };
         if self.has_batch {
             return match entry.role {
-                // Who watches sees commands in their order.
+                // `MONITOR` must show commands in order, so do not run ahead of the batch.
                 Role::Instant if !self.gateway.observe.is_monitored() => {
                     self.instant(entry, handler, args)
                 }
@@ -365,7 +367,7 @@ impl<'a> Runner<'a> {
         let outcome = if reply.is_truncated() { Err(error::REPLY_TOO_LARGE) } else { outcome };
         let time = self.tally.after(entry);
         self.gateway.observed(&Ran { session: self.session, entry, args, db, time });
-        // It may have changed what the next one sees.
+        // The command may have changed this node's leadership state.
         self.standing = None;
         match outcome {
             Ok(Outcome::Done) => {
@@ -397,10 +399,10 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Adds an internal write to the turn's batch, on the client's behalf.
+    /// Adds an internal write to the open batch on the client's behalf.
     fn write_internal(&mut self, words: &[Vec<u8>]) {
         let number = self.gateway.registry.number_of(&words[0]);
-        let number = number.expect("a handler names a command that there is");
+        let number = number.expect("handlers only name registered commands");
         let mut bytes = Vec::new();
         encode_command(&mut bytes, words.iter().map(Vec::as_slice));
         let spans = spans_of(&bytes);
@@ -421,7 +423,7 @@ impl<'a> Runner<'a> {
         error: &CommandError,
         output: &mut Vec<u8>,
     ) -> Step {
-        // An EXEC that is refused says so in its own way, also without MULTI.
+        // A rejected `EXEC` always replies with `EXECABORT`, even without `MULTI`.
         if self.session.is_in_multi() || entry.role == Role::Exec {
             return self.doom(Some(entry), error, output);
         }
@@ -444,10 +446,7 @@ impl<'a> Runner<'a> {
         if is_http(&args[0]) {
             let (client, peer) = (self.session.id, self.session.peer);
             if self.gateway.unauthenticated.may_warn(self.now) {
-                tracing::warn!(
-                    client,
-                    "a browser may have been made to attack this node: {peer} speaks HTTP"
-                );
+                tracing::warn!(client, %peer, "closing a client that speaks HTTP: possible cross-protocol attack");
             }
             return Step::Close;
         }
@@ -467,14 +466,14 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Whether a command cannot run before the data is there.
+/// Whether a command must be rejected while the data is loading.
 #[cold]
 fn needs_data(gateway: &Gateway, entry: &Entry) -> bool {
     let is_reading = gateway.shard.loading.is_reading();
     !entry.has(Flags::LOADING) || is_reading && entry.keys != Keys::None
 }
 
-/// Whether a request is a line of HTTP in which a web page could hide commands, as Redis tells it.
+/// Detects an HTTP request, in which a web page could smuggle commands. Redis uses the same test.
 fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }

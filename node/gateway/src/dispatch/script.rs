@@ -1,4 +1,4 @@
-//! Scripts that only read, and the other commands while one of them runs.
+//! Dispatch of read-only scripts, and of other commands while such a script runs.
 
 use quoris_engine::{Args, Run};
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ use crate::scripts::{AsRead, Call, Said, Started};
 use crate::session::Hold;
 
 impl Runner<'_> {
-    /// Runs a script, unless it takes so long that the connection has to wait for it.
+    /// Runs a read-only script. Parks the connection if the script needs more than one time slice.
     pub(super) fn script(
         &mut self,
         entry: &Entry,
@@ -43,8 +43,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Answers a command that cannot run while a script does: what is wrong with it anyway is said
-    /// at once, the rest waits until that takes too long.
+    /// Handles a command while a script is running. Routing errors are returned immediately;
+    /// otherwise the command waits, or gets `BUSY` after the threshold.
     #[cold]
     pub(super) fn while_script_runs(
         &mut self,
@@ -63,7 +63,7 @@ impl Runner<'_> {
             match self.verdict(entry, &args, first, entry.command.writes()) {
                 Verdict::Refuse(error) => return Some(self.refuse(entry, &error, output)),
                 Verdict::Wait(Hold::Leader) => return Some(Step::Stop(Hold::Leader)),
-                // Entries are not applied, so that nobody could say more about the lease.
+                // No entries are applied while the script runs, so do not wait for the lease.
                 Verdict::Here | Verdict::Wait(_) => {}
             }
         }

@@ -1,4 +1,4 @@
-//! MULTI and what follows it, on the way to where it runs.
+//! Dispatch of the commands between `MULTI` and `EXEC`, and of `EXEC` itself.
 
 use quoris_engine::scripting::ReadsBecause;
 use quoris_engine::spec::Flags;
@@ -18,18 +18,18 @@ use crate::session::Hold;
 use crate::transactions::{Conditions, Transaction, WatchedKey, may_touch, run_node};
 use crate::turn::{Kind, Request, spans_of};
 
-/// What is to be done about EXEC, as far as watched keys go.
+/// The result of checking watched keys or conditions at `EXEC`.
 enum Judgement {
-    /// It runs.
+    /// The transaction runs.
     Unchanged,
-    /// It is answered with null.
+    /// `EXEC` replies with null.
     Changed,
-    /// It cannot be known yet.
+    /// The result is not known yet.
     Wait(Hold),
 }
 
-/// Whether what runs as a read when it is queued does so at EXEC as well. A function may have become
-/// another one by then, which writes.
+/// Whether a command that is read-only when queued is still read-only at `EXEC`. A function may be
+/// replaced by one that writes in the meantime.
 fn stays(entry: &Entry, as_read: AsRead) -> bool {
     as_read.because == ReadsBecause::Follows || entry.command.spec.name != "fcall"
 }
@@ -75,7 +75,7 @@ impl Runner<'_> {
         if self.has_batch && self.gateway.turn.borrow().is_full() {
             return Step::Stop(Hold::Batch);
         }
-        // The keys of one command are in one slot, unless it does not matter.
+        // All keys of a command share a slot, except with a single shard, where it does not matter.
         let slot = match kind {
             Kind::Node => None,
             _ => first.or_else(|| slot_of(entry, &args, None, true).ok().flatten()),
@@ -89,7 +89,7 @@ impl Runner<'_> {
         Step::Next
     }
 
-    /// Adds a command to the transaction. True if it has become larger than a client may make it.
+    /// Adds a command to the transaction. Returns `true` if that exceeds the query buffer limit.
     fn push(
         &self,
         found: &Found,
@@ -100,7 +100,7 @@ impl Runner<'_> {
     ) -> bool {
         let (args, encoded) = (found.args(input), found.encoded(input));
         let mut transaction = self.session.transaction.borrow_mut();
-        let transaction = transaction.as_mut().expect("it is queued after MULTI");
+        let transaction = transaction.as_mut().expect("the session is inside MULTI");
         let db = transaction.selects.unwrap_or_else(|| self.session.db.get());
         let (number, prepared) = (entry.number, found.prepared);
         let request = Request { args, encoded, number, db, prepared };
@@ -111,7 +111,7 @@ impl Runner<'_> {
             let mut bytes = Vec::new();
             encode_command(&mut bytes, words.iter().map(Vec::as_slice));
             let spans = spans_of(&bytes);
-            let number = self.gateway.registry.number_of(&words[0]).expect("it is declared");
+            let number = self.gateway.registry.number_of(&words[0]).expect("the command is registered");
             let args = Args::new(&bytes, &spans);
             let request = Request { args, encoded: None, number, db, prepared: None };
             transaction.push(&request, Kind::Write, None);
@@ -130,7 +130,8 @@ impl Runner<'_> {
         transaction.bytes() > self.gateway.query_bytes_max()
     }
 
-    /// Answers a command that cannot be queued; EXEC will fail.
+    /// Rejects a command after `MULTI` and marks the transaction, so that `EXEC` fails with
+    /// `EXECABORT`.
     pub(super) fn doom(
         &mut self,
         entry: Option<&Entry>,
@@ -151,14 +152,14 @@ impl Runner<'_> {
         Step::Next
     }
 
-    /// The same for a request that names no command, or has a wrong number of words.
+    /// Like `reject_in_multi`, for an unknown command or the wrong arity.
     pub(super) fn doom_unknown(&mut self, args: &Args<'_>, output: &mut Vec<u8>) -> Step {
         let (error, number) = self.gateway.registry.refusal(args);
         let entry = number.map(|number| self.gateway.registry.entry(number));
         self.doom(entry, &error, output)
     }
 
-    /// Answers EXEC with an error; the transaction is over.
+    /// Discards the transaction and replies to `EXEC` with an error.
     fn abort(&mut self, entry: Option<&Entry>, error: &CommandError, output: &mut Vec<u8>) -> Step {
         self.gateway.leave_transaction(self.session);
         if let Some(entry) = entry {
@@ -176,7 +177,7 @@ impl Runner<'_> {
         if transaction.is_doomed() {
             drop(kept);
             self.gateway.observed_exec(self.session, entry, *args);
-            // It has run, and it was all that could be done.
+            // This `EXEC` counts as a failed call, not as a rejected one.
             self.count(entry);
             self.gateway.stats.failed(entry.number);
             return self.abort(None, &replies::EXEC_ABORT, output);
@@ -252,7 +253,7 @@ impl Runner<'_> {
             }
             Verdict::Wait(hold) => return Step::Stop(hold),
         }
-        let transaction = self.session.transaction.take().expect("it is still there");
+        let transaction = self.session.transaction.take().expect("the transaction is still queued");
         self.gateway.unwatch(self.session);
         self.count(entry);
         if !writes && !self.has_batch {
@@ -269,14 +270,15 @@ impl Runner<'_> {
         self.has_batch = true;
         self.gateway.try_behind(first);
         if ends_batch {
-            // At the time of the judgement, so that no watched key expires in between.
+            // Stamp the entry with the time of the check, so that no watched key expires in
+            // between.
             flush::end_batch_at(self.gateway, now_ms);
         }
-        // What follows must not miss a SELECT.
+        // Later commands must see the effect of node commands such as `SELECT`.
         if ends_batch || transaction.asks_node() { Step::Done(Hold::Batch) } else { Step::Next }
     }
 
-    /// Judges by the watched keys whether EXEC runs.
+    /// Checks whether any watched key has changed.
     fn judge(&self, writes: bool, now_ms: u64) -> Judgement {
         let watching = self.session.watching.borrow();
         let Some(watching) = &*watching else { return Judgement::Unchanged };
@@ -291,7 +293,7 @@ impl Runner<'_> {
         if !writes || !self.may_change(watching.keys()) {
             return Judgement::Unchanged;
         }
-        // Writes that never change the key could go on for ever. To fail is always right.
+        // Writes that might touch the key could keep arriving forever. Aborting is always safe.
         if self.has_waited_too_long() {
             Judgement::Changed
         } else {
@@ -299,7 +301,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Whether something is under way that may change one of the keys.
+    /// Whether a write that is open or in flight may change one of the keys.
     fn may_change(&self, keys: &[WatchedKey]) -> bool {
         let (pending, turn) = (self.gateway.pending.borrow(), self.gateway.turn.borrow());
         let mut under_way = pending.batches().chain(std::iter::once(&*turn));
@@ -307,8 +309,8 @@ impl Runner<'_> {
         pending.has_stranded() || under_way.any(may_touch)
     }
 
-    /// Whether the keys of conditions are served here: those of one slot, that of the transaction if
-    /// it has one, unless this is the only shard.
+    /// Routes by the keys of the `EXEC` conditions. With several shards they must all be in one
+    /// slot, which is the transaction's if it has one.
     fn verdict_on_conditions(
         &mut self,
         conditions: &Conditions,
@@ -327,7 +329,8 @@ impl Runner<'_> {
         self.decide_slot(first, writes, true, standing)
     }
 
-    /// Judges by the conditions of EXEC whether it runs, and whether that depends on the time.
+    /// Evaluates the `EXEC` conditions. Also returns whether the result depends on an expiration
+    /// time.
     fn judge_conditions(
         &mut self,
         conditions: &Conditions,
@@ -346,7 +349,7 @@ impl Runner<'_> {
                 .then_some(Hold::Expiry)
         };
         if let Some(hold) = wait {
-            // As for watched keys: a transaction that has not run has done nothing wrong.
+            // As with watched keys, aborting the transaction is always safe.
             let too_long = self.has_waited_too_long();
             return Ok((if too_long { Judgement::Changed } else { Judgement::Wait(hold) }, false));
         }
@@ -357,7 +360,7 @@ impl Runner<'_> {
     /// Answers EXEC with null, because a watched key has changed or a condition does not hold.
     #[expect(
         clippy::redundant_closure_for_method_calls,
-        reason = "the method is for one lifetime of a writer, and any is wanted"
+        reason = "the method is not generic over the writer's lifetime"
     )]
     fn exec_changed(&mut self, entry: &Entry, output: &mut Vec<u8>) -> Step {
         self.gateway.leave_transaction(self.session);
@@ -366,7 +369,7 @@ impl Runner<'_> {
         Step::Next
     }
 
-    /// Runs a transaction that does not write.
+    /// Runs a read-only transaction immediately, without a log entry.
     fn exec_here(&mut self, transaction: &Transaction, output: &mut Vec<u8>) {
         let mark = output.len();
         Writer::new(output, self.session.protocol.get()).array(transaction.len());
@@ -393,14 +396,14 @@ impl Runner<'_> {
         self.forget_standing();
     }
 
-    /// Why a queued command is not run, if its client may not run it any more.
+    /// Returns the ACL error for a queued command that the client may no longer run.
     fn refused_now(&self, request: &Request<'_>) -> Option<CommandError> {
         let registry = &self.gateway.registry;
         let mut entry = registry.entry(request.number);
         if entry.has(Flags::INTERNAL) && entry.command.spec.name == SETTING_COMMAND {
             // The client sent CONFIG SET, so that is the permission it needs.
             let is_config_set = |entry: &&Entry| entry.role == Role::ConfigSet;
-            entry = registry.entries().iter().find(is_config_set).expect("it is declared");
+            entry = registry.entries().iter().find(is_config_set).expect("CONFIG SET is registered");
         }
         self.gateway.refused_in_exec(self.session, entry, &request.args)
     }
@@ -412,7 +415,8 @@ impl Runner<'_> {
         self.tally.after(entry);
     }
 
-    /// Runs a command that concerns nothing but the session behind writes of the same pipeline.
+    /// Runs a session-only command that follows a pipelined write. Its reply is sent in order with
+    /// the batch's.
     pub(super) fn instant(&mut self, entry: &Entry, handler: Handler, args: Args<'_>) -> Step {
         if self.gateway.turn.borrow().is_full() {
             return Step::Stop(Hold::Batch);
@@ -430,7 +434,7 @@ impl Runner<'_> {
         Step::Next
     }
 
-    /// Answers at once, or in its turn behind the writes of the same pipeline.
+    /// Writes a reply, or queues it in the open batch if it follows a pipelined write.
     fn say(&self, output: &mut Vec<u8>, write: impl FnOnce(&mut Writer<'_>)) {
         if self.has_batch {
             self.gateway.turn.borrow_mut().say(self.session, write);

@@ -1,9 +1,9 @@
-//! `MIGRATE`: gives keys to another server, and forgets them once it has them.
+//! `MIGRATE`: transfers keys to another server and deletes them once it has them.
 //!
-//! While keys are on their way, writes of this node are held back, as Redis holds back everything:
-//! so what is removed is what was given. The removal is an entry of the log that names the digest
-//! of each key, for the case that leadership changes hands in between; then a key may end on both
-//! servers, never on neither.
+//! Writes on this node are paused during the transfer (Redis blocks entirely), so the deleted
+//! values are the ones that were sent. The deletion is a log entry that includes each key's digest,
+//! in case leadership changes in between. A key may then end up on both servers, but never on
+//! neither.
 
 mod request;
 mod target;
@@ -30,9 +30,8 @@ use crate::replies;
 
 pub(crate) const COMMANDS: &[NodeCommand] = &[MIGRATE];
 
-/// How often it is looked whether the log has come as far as wanted.
 const LOOK: Duration = Duration::from_millis(1);
-/// How long the log may take to come as far.
+/// How long to wait for entries to be committed and applied.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 const TAKEN: KeyAccess = KeyAccess::TAKE;
@@ -70,8 +69,9 @@ const MIGRATE: NodeCommand = NodeCommand::new(
         ])
         .arity(-6)
         .categories(Categories::WRITE.or(Categories::DANGEROUS))
-        .differs("Reads go on meanwhile. Not in transactions and scripts. The values need Redis 7.2 or newer.")
-        .complexity("O(N) where N is the number of bytes of the keys' values, once here and once there."),
+        .differs("Reads continue during the transfer. Not allowed in transactions or scripts. The \
+         target must be Redis 7.2 or newer.")
+        .complexity("O(N) where N is the total size of the values, on both the source and the target."),
     migrate,
 );
 
@@ -84,7 +84,7 @@ fn migrate(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
         db: cx.session.db.get(),
         gateway: Rc::clone(cx.gateway),
     };
-    // It goes on if the client goes away: what the other server has by then is not to stay here.
+    // Spawn a task, so that transferred keys are deleted even if the client disconnects.
     let (sender, answer) = oneshot::channel();
     tokio::task::spawn_local(async move {
         let _ = sender.send(job.run().await);
@@ -104,7 +104,7 @@ struct Job {
     gateway: Rc<Gateway>,
 }
 
-/// A key that the other server has, and the digest of what it has.
+/// A key that the target has accepted, and the digest of its value.
 type Given<'a> = (&'a [u8], u128);
 
 impl Job {
@@ -130,7 +130,7 @@ impl Job {
         problem.map_or(Ok("OK"), Err)
     }
 
-    /// Waits until every write that was accepted has been applied, and this node is known to lead.
+    /// Waits until all accepted writes are applied, then confirms leadership.
     async fn come_to_rest(&self) -> Result {
         let gateway = &self.gateway;
         let end = Instant::now() + PATIENCE;
@@ -147,7 +147,7 @@ impl Job {
         self.gateway.shard.engine.borrow().departing(self.db, key, 0)
     }
 
-    /// Gives what there is of `keys`; returns what the other server took, and what went wrong.
+    /// Sends those of `keys` that exist. Returns the ones that the target accepted, and any error.
     async fn give<'a>(
         &self,
         keys: &[&'a [u8]],
@@ -159,7 +159,7 @@ impl Job {
             let now_ms = self.gateway.shard.now_ms();
             let ttl_ms = departing.expire_at_ms.map_or(0, |at| at.saturating_sub(now_ms).max(1));
             if let Err(error) = target.restore(&self.request, key, ttl_ms, &departing).await {
-                // What was sent may have arrived, but nobody says so.
+                // Earlier keys may have arrived, but none is acknowledged, so keep them all.
                 return (Vec::new(), Some(error));
             }
             sent.push((*key, departing.digest));
@@ -175,7 +175,7 @@ impl Job {
         (given, problem)
     }
 
-    /// Removes what was given, and waits until that is committed.
+    /// Deletes the transferred keys and waits until that is applied.
     async fn remove(&self, given: &[Given<'_>]) -> Result {
         let gateway = &self.gateway;
         gateway.shard.propose(DEPARTED, payload(self.db, given));

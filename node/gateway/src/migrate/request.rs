@@ -1,4 +1,4 @@
-//! What a client asks `MIGRATE` for.
+//! Argument parsing for `MIGRATE`.
 
 use std::time::Duration;
 
@@ -9,30 +9,29 @@ const KEY_AND_KEYS: CommandError = CommandError::fixed(
     "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
 );
 
-/// How long the other server may take for a step, where the client says nothing of use.
+/// Used if the client's timeout is zero or negative.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A parsed request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
     /// `host:port`.
     pub(super) address: String,
-    /// The database there.
+    /// The database on the target.
     pub(super) db: i64,
-    /// How long each step may take.
+    /// Timeout for each network operation.
     pub(super) timeout: Duration,
-    /// The keys stay here too.
+    /// `COPY`: keep the keys on this node.
     pub(super) copies: bool,
-    /// What is there under the same names gives way.
+    /// `REPLACE`: overwrite existing keys on the target.
     pub(super) replaces: bool,
-    /// The words of `AUTH`, if the other server wants it.
+    /// The arguments of `AUTH`; empty for none.
     pub(super) login: Vec<Vec<u8>>,
     pub(super) keys: Vec<Vec<u8>>,
 }
 
 impl Request {
     /// # Errors
-    /// Redis's, in its order.
+    /// Returns Redis's errors, checked in the same order.
     pub(super) fn parse(args: &Args<'_>) -> Result<Request> {
         let mut request = Request {
             address: address(&args[1], &args[2]),
@@ -41,7 +40,7 @@ impl Request {
             copies: false,
             replaces: false,
             login: Vec::new(),
-            // An empty word is not a key: it is exempt from the ACL and slot checks.
+            // An empty argument is not a key: it is exempt from the ACL and slot checks.
             keys: args.within(3..4).filter(|key| !key.is_empty()).map(<[u8]>::to_vec).collect(),
         };
         let mut at = 6;

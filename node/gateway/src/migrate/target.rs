@@ -1,4 +1,4 @@
-//! The other server of a `MIGRATE`.
+//! A minimal RESP client for the target of `MIGRATE`. Cluster joins and claims use it too.
 
 use std::io;
 use std::rc::Rc;
@@ -21,13 +21,12 @@ const NOT_SENT: CommandError =
 const NOT_HEARD: CommandError =
     CommandError::fixed("IOERR error or timeout reading from target instance");
 
-/// No answer to what is sent here is longer.
 const ANSWER_MAX: usize = 4 << 20;
 
 /// Opens connections to other servers, given `host:port`.
 pub(crate) type Dial = Rc<dyn Fn(String) -> LocalBoxFuture<'static, io::Result<Box<dyn Socket>>>>;
 
-/// Opens them with a transport.
+/// Returns a [`Dial`] that uses `transport`.
 pub(crate) fn dial<T: Transport>(transport: &T) -> Dial {
     let transport = transport.clone();
     Rc::new(move |address| {
@@ -39,19 +38,19 @@ pub(crate) fn dial<T: Transport>(transport: &T) -> Dial {
     })
 }
 
-/// A connection to the other server, logged in.
+/// An authenticated connection to another server.
 pub(crate) struct Target {
     socket: Box<dyn Socket>,
-    /// How long each step may take.
+    /// Timeout for each network operation.
     timeout: Duration,
     received: Vec<u8>,
 }
 
 impl Target {
-    /// Selects the database as well.
+    /// Connects, authenticates and selects the target database.
     ///
     /// # Errors
-    /// `IOERR …`, or what the other server said to `AUTH` and `SELECT`.
+    /// `IOERR …`, or the server's error reply to `AUTH` or `SELECT`.
     pub(super) async fn open(dial: &Dial, request: &Request) -> Result<Target> {
         let Request { address, login, timeout, .. } = request;
         let mut target = Target::connect(dial, address.clone(), *timeout, login).await?;
@@ -60,10 +59,10 @@ impl Target {
         Ok(target)
     }
 
-    /// Each step may take as long as `patience`. `login`: the words of `AUTH`, if it is needed.
+    /// Connects and authenticates. `login` holds the arguments of `AUTH`, or is empty.
     ///
     /// # Errors
-    /// `IOERR …`, or what the other server said to `AUTH`.
+    /// `IOERR …`, or the server's error reply to `AUTH`.
     pub(crate) async fn connect(
         dial: &Dial,
         address: String,
@@ -73,7 +72,7 @@ impl Target {
         let connected = timeout(patience, dial(address)).await;
         let connected = connected.map_err(|_| NOT_CONNECTED)?;
         let socket = connected.map_err(|error| match error.kind() {
-            // Redis notices it with the first byte that it sends.
+            // Redis reports a refused connection at its first write.
             io::ErrorKind::ConnectionRefused => NOT_SENT,
             _ => NOT_CONNECTED,
         })?;
@@ -86,7 +85,7 @@ impl Target {
         Ok(target)
     }
 
-    /// Sends a command and returns the answer, which may be an error.
+    /// Sends a command and returns its reply, which may be an error reply.
     ///
     /// # Errors
     /// `IOERR …`.
@@ -95,8 +94,8 @@ impl Target {
         timeout(self.timeout, self.answer()).await.map_err(|_| NOT_HEARD)?
     }
 
-    /// Sends a key, which expires in so many milliseconds if that is not 0. The answers come later,
-    /// in the same order.
+    /// Sends one key with its TTL, or 0 for none. Replies are pipelined: read them with
+    /// `read_status`.
     ///
     /// # Errors
     /// `IOERR …`.
@@ -108,7 +107,7 @@ impl Target {
         departing: &Departing,
     ) -> Result {
         let ttl = ttl_ms.to_string();
-        // A node to which the slot is being moved takes it in this form only.
+        // A Redis node that is importing the slot accepts only this form.
         let mut words = vec![b"RESTORE-ASKING", key, ttl.as_bytes(), &departing.payload];
         if request.replaces {
             words.push(b"REPLACE");
@@ -116,10 +115,10 @@ impl Target {
         self.send(&words).await
     }
 
-    /// The next answer: whether the other server has done what it was asked.
+    /// Reads the next reply and returns whether the command succeeded.
     ///
     /// # Errors
-    /// The outer one is `IOERR …`; the inner one is what the other server said.
+    /// The outer error is `IOERR …`; the inner one wraps the server's error reply.
     pub(super) async fn taken(&mut self) -> Result<Result> {
         let answer = timeout(self.timeout, self.answer()).await.map_err(|_| NOT_HEARD)??;
         Ok(match answer.as_error() {

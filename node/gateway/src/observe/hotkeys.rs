@@ -1,7 +1,7 @@
-//! Which keys cost most, for `HOTKEYS`.
+//! Hot key tracking for `HOTKEYS`.
 //!
-//! Only while somebody has asked: what a command costs is then divided among its keys. So many keys are
-//! kept; of more, those that have cost least are forgotten, and begin anew if they come back.
+//! While tracking is on, each command's cost is divided among its keys. The table is bounded: when
+//! it is full, the cheapest keys are dropped and restart from zero if they reappear.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -15,51 +15,49 @@ use super::slots::SlotUse;
 use crate::process::CpuUse;
 use crate::registry::Entry;
 
-/// How many keys are kept when there are twice as many.
+/// The table is pruned to at most this many keys when it exceeds twice as many.
 const KEPT: usize = 2000;
 
-/// What somebody wants to know.
+/// The options of `HOTKEYS START`.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// Which keys take most time.
+    /// Rank keys by CPU time.
     pub by_time: bool,
-    /// Which keys cause most traffic.
+    /// Rank keys by network traffic.
     pub by_traffic: bool,
-    /// How many keys.
+    /// Number of keys to report.
     pub count: usize,
-    /// After how long to stop.
+    /// Stop automatically after this time.
     pub duration: Option<Duration>,
-    /// One command of so many is counted for its keys.
+    /// Sample one in this many commands.
     pub ratio: u64,
-    /// The only slots that count, if not all do.
+    /// Restricts tracking to these slots.
     pub slots: Option<BTreeSet<u16>>,
 }
 
-/// What is known, of a search that goes on or has ended.
+/// The state and results of one tracking session.
 #[derive(Debug)]
 pub struct Search {
-    /// What was asked for.
     pub wanted: Wanted,
-    /// When it began.
+    /// Start time.
     pub since: Instant,
-    /// The same in Unix milliseconds.
+    /// Start time in Unix milliseconds.
     pub since_ms: u64,
-    /// What the process had used by then.
+    /// CPU time of the process at the start.
     pub cpu: CpuUse,
-    /// How long it took, and what the process used in that time, if it has ended.
+    /// The duration, and the CPU time of the process at the end, once tracking has stopped.
     pub ended: Option<(Duration, CpuUse)>,
-    /// What all commands with keys have cost.
+    /// Total cost of all commands with keys.
     pub all: SlotUse,
-    /// What those in the wanted slots have cost.
+    /// Total cost of the commands in the selected slots.
     pub selected: SlotUse,
-    /// What those that were counted for their keys have cost.
+    /// Total cost of the sampled commands.
     pub sampled: SlotUse,
     seen: u64,
     keys: BTreeMap<Box<[u8]>, SlotUse>,
 }
 
 impl Search {
-    /// A search that begins.
     pub fn new(wanted: Wanted, since: Instant, since_ms: u64, cpu: CpuUse) -> Search {
         let none = SlotUse::default();
         let (all, selected, sampled) = (none, none, none);
@@ -67,7 +65,7 @@ impl Search {
         Search { wanted, since, since_ms, cpu, ended, all, selected, sampled, seen, keys }
     }
 
-    /// The keys that have cost most by some measure, with what that was.
+    /// Returns the most expensive keys by `measure`, with their costs, in descending order.
     pub fn top(&self, measure: impl Fn(&SlotUse) -> u64) -> Vec<(&[u8], u64)> {
         let costs = self.keys.iter().map(|(key, spent)| (&**key, measure(spent)));
         let mut costs: Vec<_> = costs.filter(|(_, cost)| *cost > 0).collect();
@@ -101,7 +99,7 @@ impl Search {
         }
     }
 
-    /// Keeps what is dearest by either measure.
+    /// Keeps the keys that are most expensive by CPU time or by traffic.
     fn forget_cheapest(&mut self) {
         let bound = |measure: fn(&SlotUse) -> u64| {
             let mut costs: Vec<u64> = self.keys.values().map(measure).collect();
@@ -113,27 +111,26 @@ impl Search {
     }
 }
 
-/// The last search.
+/// The current or most recent tracking session.
 #[derive(Debug, Default)]
 pub struct HotKeys {
     is_on: Cell<bool>,
-    /// What is known, if anybody has asked.
+    /// `None` before the first `HOTKEYS START` and after `HOTKEYS RESET`.
     pub search: RefCell<Option<Search>>,
 }
 
 impl HotKeys {
-    /// Whether a search goes on.
     pub fn is_on(&self) -> bool {
         self.is_on.get()
     }
 
-    /// Begins a search, and forgets the one before.
+    /// Starts a session and discards the previous results.
     pub(super) fn begin(&self, search: Search) {
         *self.search.borrow_mut() = Some(search);
         self.is_on.set(true);
     }
 
-    /// Ends the search; false if there is none that goes on.
+    /// Stops the session. Returns `false` if none was running.
     pub(super) fn end(&self, now: Instant, cpu: CpuUse) -> bool {
         if let Some(search) = &mut *self.search.borrow_mut()
             && self.is_on.get()
@@ -144,7 +141,7 @@ impl HotKeys {
         self.is_on.replace(false)
     }
 
-    /// Whether the time of the search is over.
+    /// Whether the running session has reached its duration.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let search = self.search.borrow();
         let duration =
@@ -152,12 +149,12 @@ impl HotKeys {
         self.is_on.get() && duration.is_some_and(|(since, duration)| now >= since + duration)
     }
 
-    /// Counts what a command has cost.
+    /// Records a command's cost.
     #[cold]
     pub(super) fn add(&self, entry: &Entry, args: &Args<'_>, spent: SlotUse) {
         let mut words = Vec::new();
         for spec in entry.command.spec.key_specs.iter().flatten() {
-            // A request that does not fit has no keys.
+            // A malformed command counts as having no keys.
             let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
         }
         let keys: Vec<&[u8]> = words.iter().map(|word| args.get(*word)).collect();

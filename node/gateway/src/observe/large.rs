@@ -1,4 +1,4 @@
-//! Which commands were large, or had large replies.
+//! The `COMMANDLOG` logs of large requests and large replies.
 
 use std::cell::{Cell, RefCell};
 
@@ -9,12 +9,11 @@ use super::slowlog::CommandLog;
 use super::{Ran, Source};
 use crate::gateway::Gateway;
 
-/// The last commands of which something was large.
+/// A command log with a size threshold.
 #[derive(Debug, Default)]
 pub struct LargeLog {
-    /// The commands.
     pub log: RefCell<CommandLog>,
-    /// From how many bytes on that is.
+    /// The threshold in bytes.
     from: Cell<u64>,
 }
 
@@ -25,7 +24,7 @@ impl LargeLog {
         self.log.borrow_mut().set_len_max(len_max);
     }
 
-    /// Whether so many bytes are many.
+    /// Whether `bytes` reaches the threshold.
     #[inline]
     pub(crate) fn wants(&self, bytes: usize) -> bool {
         bytes as u64 >= self.from.get()
@@ -33,7 +32,7 @@ impl LargeLog {
 }
 
 impl Gateway {
-    /// Keeps a command of which something was as large as this.
+    /// Adds a command to `log` with its request or reply size.
     #[cold]
     pub(crate) fn note_large(&self, log: &LargeLog, bytes: usize, ran: &Ran<'_>) {
         if !ran.entry.has(Flags::SKIP_SLOWLOG) {
@@ -46,7 +45,7 @@ impl Gateway {
         }
     }
 
-    /// Keeps a command if its reply, which ends here, is large.
+    /// Records the size of a completed reply for the usage statistics and the `large-reply` log.
     #[inline]
     pub(crate) fn weigh_reply(&self, bytes: usize, ran: &Ran<'_>) {
         if self.observe.charges() {

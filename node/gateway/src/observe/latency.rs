@@ -1,23 +1,22 @@
-//! Samples of what took long, by kind of event, and what there is to say about them.
+//! The latency monitor: samples by event, and the `LATENCY GRAPH` and `DOCTOR` reports.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 
-/// So many samples of an event are kept.
+/// Samples kept per event.
 const SAMPLES_MAX: usize = 160;
-/// So many samples are drawn.
+/// Samples shown in a graph.
 const GRAPH_COLUMNS: usize = 80;
 /// Rows of a graph.
 const GRAPH_ROWS: usize = 4;
-/// The marks within a row, from low to high; what is beneath a mark is filled.
+/// The marks within a row, from low to high. The column below a mark is filled.
 const MARKS: [char; 3] = ['_', 'o', '#'];
 
-/// The longest time that an event took within a second.
+/// The longest duration of an event within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// The second, since the Unix epoch.
+    /// Unix time in seconds.
     pub at_s: u64,
-    /// How long it took, in milliseconds.
     pub millis: u32,
 }
 
@@ -25,7 +24,7 @@ pub struct Sample {
 #[derive(Clone, Debug, Default)]
 pub struct Series {
     samples: VecDeque<Sample>,
-    /// The longest ever, in milliseconds.
+    /// The all-time maximum, in milliseconds.
     pub millis_max: u32,
 }
 
@@ -46,12 +45,11 @@ impl Series {
         self.samples.iter().copied()
     }
 
-    /// The newest.
     pub fn last(&self) -> Sample {
         *self.samples.back().expect("a series begins with a sample")
     }
 
-    /// The graph that `LATENCY GRAPH` shows, seen at a second since the Unix epoch.
+    /// Renders the `LATENCY GRAPH` output. Sample ages are relative to the Unix time `now_s`.
     pub fn graph(&self, event: &str, now_s: u64) -> String {
         let skipped = self.samples.len().saturating_sub(GRAPH_COLUMNS);
         let shown: Vec<Sample> = self.samples().skip(skipped).collect();
@@ -69,7 +67,7 @@ impl Series {
         text
     }
 
-    /// What `LATENCY DOCTOR` says about the series.
+    /// Returns the series' line in the `LATENCY DOCTOR` report.
     pub fn summary(&self, event: &str) -> String {
         let count = self.samples.len() as u64;
         let sum: u64 = self.samples().map(|sample| u64::from(sample.millis)).sum();
@@ -114,7 +112,7 @@ fn columns_as_rows(samples: &[Sample], now_s: u64) -> Vec<String> {
     rows
 }
 
-/// What a column shows in the row that begins at a step.
+/// Returns the character for a column of height `step` in the row that starts at height `row`.
 fn mark(step: usize, row: usize) -> char {
     match step.checked_sub(row) {
         None => ' ',
@@ -138,7 +136,6 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// Notes that an event took so many milliseconds.
     pub fn add(&mut self, event: &'static str, millis: u32, at_s: u64) {
         self.events.entry(event).or_default().add(millis, at_s);
     }
@@ -153,23 +150,21 @@ impl Latency {
         self.events().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(event))
     }
 
-    /// Forgets an event; true if there was one.
+    /// Removes an event's samples. Returns whether it had any.
     pub fn remove(&mut self, event: &[u8]) -> bool {
         let found = self.get(event).map(|(name, _)| name);
         found.is_some_and(|name| self.events.remove(name).is_some())
     }
 
-    /// Forgets everything; returns how many events there were.
+    /// Removes all samples and returns the number of events.
     pub fn clear(&mut self) -> usize {
         std::mem::take(&mut self.events).len()
     }
 
-    /// What `LATENCY DOCTOR` answers.
+    /// Returns the `LATENCY DOCTOR` report.
     pub fn report(&self, threshold_ms: u64) -> String {
         if threshold_ms == 0 {
-            return "Latency is not being watched. Set a threshold with \
-                    \"CONFIG SET latency-monitor-threshold <milliseconds>\", wait for spikes, and \
-                    ask again.\n"
+            return "Latency monitoring is disabled. Enable it with \"CONFIG SET latency-monitor-threshold <milliseconds>\".\n"
                 .to_owned();
         }
         if self.events.is_empty() {
@@ -179,12 +174,12 @@ impl Latency {
         for (number, (event, series)) in self.events().enumerate() {
             let _ = writeln!(text, "{}. {}", number + 1, series.summary(event));
         }
-        text.push_str("\nWhat can be done:\n\n");
+        text.push_str("\nRecommendations:\n\n");
         text.push_str(
-            "- SLOWLOG GET names the commands that were slow. Look for those that walk whole \
+            "- SLOWLOG GET lists the slow commands. Look for those that scan whole \
              collections or the whole keyspace.\n\
-             - If cheap commands are slow too, something else has the processor or the disk: see \
-             the machine's load, and compare appendfsync.\n",
+             - If cheap commands are slow too, the CPU or the disk is overloaded: check \
+             the machine's load and the appendfsync setting.\n",
         );
         text
     }

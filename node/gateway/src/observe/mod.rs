@@ -1,7 +1,8 @@
-//! What an operator watches while a node runs: slow commands, latency, and every command.
+//! Command instrumentation: slow log, latency monitor, `MONITOR`, hot keys, slot statistics and
+//! traces.
 //!
-//! The data path asks one question per command, [`Observe::wants`], which is a load and a compare;
-//! everything behind it is rare.
+//! The hot path makes one cheap check per command, [`Instruments::wants`]. Everything behind it is
+//! rare.
 
 pub mod hotkeys;
 pub mod large;
@@ -34,16 +35,16 @@ use slots::{SlotStats, SlotUse};
 use slowlog::CommandLog;
 use traces::Traces;
 
-/// Below this threshold of the slow log, cheap commands are timed one by one too.
+/// If the slow log threshold is below this, cheap commands are timed individually too.
 const FINE_MICROS: u64 = 1000;
 
-/// What is watched.
+/// The node's instrumentation state.
 pub struct Observe {
     /// `SLOWLOG`.
     pub slowlog: RefCell<CommandLog>,
-    /// Requests that were large, for `COMMANDLOG`.
+    /// `COMMANDLOG` type `large-request`.
     pub large_requests: LargeLog,
-    /// Commands whose replies were large, for `COMMANDLOG`.
+    /// `COMMANDLOG` type `large-reply`.
     pub large_replies: LargeLog,
     /// `CLUSTER SLOT-STATS`.
     pub slots: SlotStats,
@@ -53,27 +54,27 @@ pub struct Observe {
     pub latency: RefCell<Latency>,
     /// Rates for `INFO stats`.
     pub rates: RefCell<Rates>,
-    /// What OpenTelemetry is told of single commands.
+    /// Sampling state for OpenTelemetry traces.
     pub traces: Traces,
-    /// `DEBUG PAUSE-CRON`: background work rests.
+    /// `DEBUG PAUSE-CRON`: periodic maintenance is suspended.
     pub cron_paused: Cell<bool>,
-    /// The most memory that was seen allocated, in bytes.
+    /// Peak allocated memory, in bytes.
     pub memory_peak: Cell<u64>,
-    /// When that was, in Unix milliseconds.
+    /// Time of the peak, in Unix milliseconds.
     pub memory_peak_ms: Cell<u64>,
-    /// The memory that was allocated before the first client came, in bytes.
+    /// Memory allocated before the first client connected, in bytes.
     pub memory_start: Cell<u64>,
     process: RefCell<Rc<dyn Process>>,
     monitors: RefCell<Vec<Rc<Session>>>,
     is_monitored: Cell<bool>,
-    /// Commands that took at least this long are of interest.
+    /// The lower of the slow log and latency monitor thresholds.
     slow_from: Cell<Duration>,
     slowlog_from: Cell<Duration>,
     latency_from: Cell<Duration>,
     times_each: Cell<bool>,
-    /// Whether what commands cost is charged to their keys.
+    /// Whether command costs are attributed to slots or keys.
     charges: Cell<bool>,
-    /// Whether somebody wants to know of every command.
+    /// Whether every command must be reported, regardless of its duration.
     wants_all: Cell<bool>,
 }
 
@@ -106,7 +107,7 @@ impl Observe {
         observe
     }
 
-    /// Obeys the directives about slow commands and latency.
+    /// Applies the instrumentation directives.
     pub fn configure(&self, config: &Config) {
         let micros = config.slowlog_log_slower_than();
         let slowlog = u64::try_from(micros).map_or(Duration::MAX, Duration::from_micros);
@@ -131,7 +132,7 @@ impl Observe {
         );
     }
 
-    /// Begins or ceases to charge commands to their keys, and to look at each of them.
+    /// Recomputes the flags that the hot path checks.
     fn charge_or_not(&self) {
         self.charges.set(self.slots.is_on() || self.hotkeys.is_on());
         self.wants_all.set(self.charges.get() || self.traces.has_parents());
@@ -139,13 +140,12 @@ impl Observe {
         self.times_each.set(is_fine || self.wants_all.get());
     }
 
-    /// Whether what commands cost is charged to their keys.
     #[inline]
     pub(crate) fn charges(&self) -> bool {
         self.charges.get()
     }
 
-    /// Charges a command to its keys.
+    /// Attributes a command's cost to its slot and keys.
     #[cold]
     pub(crate) fn charge(&self, entry: &Entry, args: &Args<'_>, spent: SlotUse) {
         if self.slots.is_on() {
@@ -156,27 +156,26 @@ impl Observe {
         }
     }
 
-    /// Begins to look for the keys that cost most.
     pub(crate) fn begin_search(&self, search: Search) {
         self.hotkeys.begin(search);
         self.charge_or_not();
     }
 
-    /// Ends that; false if it had not begun.
+    /// Stops hot key tracking. Returns `false` if it was not running.
     pub(crate) fn end_search(&self, now: Instant) -> bool {
         let was_on = self.hotkeys.end(now, self.process().cpu());
         self.charge_or_not();
         was_on
     }
 
-    /// Whether even cheap commands are to be timed one by one.
+    /// Whether even cheap commands must be timed individually.
     #[inline]
     pub(crate) fn times_each(&self) -> bool {
         self.times_each.get()
     }
 
-    /// Whether anybody wants to know of a command that took this long; `None` if it was so cheap
-    /// that it was not timed.
+    /// Whether a command with this duration must be reported. `time` is `None` if it was not timed
+    /// individually.
     #[inline]
     pub(crate) fn wants(&self, time: Option<Duration>) -> bool {
         self.is_monitored.get()
@@ -184,12 +183,11 @@ impl Observe {
             || time.is_some_and(|time| time >= self.slow_from.get())
     }
 
-    /// The process.
     pub fn process(&self) -> Rc<dyn Process> {
         Rc::clone(&self.process.borrow())
     }
 
-    /// Tells the node which process it runs in.
+    /// Sets the hosting process and records the baseline memory usage.
     pub fn set_process(&self, process: Rc<dyn Process>) {
         let allocated = process.allocated();
         self.memory_start.set(allocated);
@@ -197,13 +195,13 @@ impl Observe {
         *self.process.borrow_mut() = process;
     }
 
-    /// Whether anybody has said `MONITOR`.
+    /// Whether any client is in `MONITOR` mode.
     #[inline]
     pub(crate) fn is_monitored(&self) -> bool {
         self.is_monitored.get()
     }
 
-    /// Whether a client has said `MONITOR`.
+    /// Whether this client is in `MONITOR` mode.
     pub fn is_monitor(&self, session: &Session) -> bool {
         self.is_monitored.get() && self.monitors.borrow().iter().any(|one| one.id == session.id)
     }
@@ -228,32 +226,29 @@ impl Observe {
     }
 }
 
-/// Who has called a command.
+/// The caller of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// The client.
     Client,
-    /// A script of the client's.
+    /// A script run by the client.
     Script,
 }
 
-/// A command that has run.
+/// A command that has run, as reported to the instrumentation.
 #[derive(Clone, Copy)]
 pub(crate) struct Ran<'a> {
-    /// Who called it.
     pub(crate) session: &'a Session,
-    /// What it is.
     pub(crate) entry: &'a Entry,
-    /// Its words.
     pub(crate) args: Args<'a>,
     /// The selected database.
     pub(crate) db: u16,
-    /// How long it took, if that was measured.
+    /// The execution time, if it was measured individually.
     pub(crate) time: Option<Duration>,
 }
 
 impl Gateway {
-    /// Tells whoever wants to know of a command that has run.
+    /// Reports an executed command to the instrumentation, client tracking and `keymiss`
+    /// notifications.
     #[inline]
     pub(crate) fn observed(&self, ran: &Ran<'_>) {
         if self.observe.wants(ran.time) {
@@ -270,7 +265,7 @@ impl Gateway {
         }
     }
 
-    /// Tells those who watch of a script that is about to run: they see it before what it calls.
+    /// Shows a script to monitors before it runs, so that it precedes the commands that it calls.
     #[inline]
     pub(crate) fn observed_ahead(&self, session: &Session, entry: &Entry, args: Args<'_>, db: u16) {
         if self.observe.is_monitored.get() && entry.has(Flags::SKIP_MONITOR) {
@@ -278,7 +273,7 @@ impl Gateway {
         }
     }
 
-    /// The same of `EXEC`, which is a command like any other but does not run like one.
+    /// Shows `EXEC` to monitors. It bypasses the normal execution path.
     pub(crate) fn observed_exec(&self, session: &Session, entry: &Entry, args: Args<'_>) {
         if self.observe.is_monitored.get() {
             let ran = Ran { session, entry, args, db: session.db.get(), time: None };
@@ -303,8 +298,7 @@ impl Gateway {
         }
     }
 
-    /// Tells of a command that has waited and has run again to be served. It was shown when it
-    /// began to wait.
+    /// Reports a blocked command that was just served. Monitors already saw it when it blocked.
     pub(crate) fn observed_serving(&self, ran: &Ran<'_>) {
         let wait = ran.session.wait.borrow();
         if let (Some(waiter), Some(time)) = (wait.waiter(), ran.time)
@@ -330,7 +324,7 @@ impl Gateway {
         }
     }
 
-    /// Notes that something took a time, if it is long enough for `LATENCY`.
+    /// Records a `LATENCY` event if it reaches `latency-monitor-threshold`.
     pub fn note_latency(&self, event: &'static str, time: Duration) {
         if time >= self.observe.latency_from.get() {
             let now_s = self.clock.unix_ms() / 1000;
@@ -348,7 +342,7 @@ impl Gateway {
         }
     }
 
-    /// Ends the search for the keys that cost most if its time is over.
+    /// Stops hot key tracking if its `DURATION` has elapsed.
     pub(crate) fn end_search_if_due(&self) {
         let now = Instant::now();
         if self.observe.hotkeys.is_due(now) {
@@ -356,7 +350,7 @@ impl Gateway {
         }
     }
 
-    /// Takes the samples that are taken several times a second.
+    /// Periodic work: samples the rates and expires hot key tracking and trace parents.
     pub(crate) fn sample(&self, now: Instant) {
         self.end_search_if_due();
         self.forget_parents();
@@ -372,7 +366,7 @@ impl Gateway {
 }
 
 impl Observe {
-    /// The memory in use at this time in Unix milliseconds, which may be a new peak.
+    /// Returns the current memory usage and updates the peak. `now_ms` is Unix time.
     pub fn memory_now(&self, now_ms: u64) -> crate::process::MemoryUse {
         let memory = self.process.borrow().memory();
         if memory.allocated > self.memory_peak.get() || self.memory_peak_ms.get() == 0 {

@@ -1,11 +1,12 @@
-//! The lines that `MONITOR` shows.
+//! The output format of `MONITOR`.
 
 use std::fmt::Write as _;
 
 use super::redact::redacted;
 use super::{Ran, Source};
 
-/// One line: time, database, client and the words of the request. What a script calls has no client.
+/// Formats one line: time, database, client address and arguments. Script calls show `lua` as the
+/// address.
 pub(crate) fn line(ran: &Ran<'_>, source: Source, now_us: u64) -> String {
     let mut line = String::new();
     let (seconds, micros) = (now_us / 1_000_000, now_us % 1_000_000);
@@ -21,7 +22,7 @@ pub(crate) fn line(ran: &Ran<'_>, source: Source, now_us: u64) -> String {
     line
 }
 
-/// Appends bytes in double quotes, with everything escaped that is not printable.
+/// Appends `bytes` in double quotes, escaping non-printable characters.
 pub fn quote(bytes: &[u8], out: &mut String) {
     out.push('"');
     for &byte in bytes {

@@ -1,12 +1,12 @@
-//! How fast counters grow, averaged over the last seconds.
+//! Moving averages for the `instantaneous_*` fields of `INFO`.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// So many samples are averaged.
+/// Size of the averaging window.
 const SAMPLES: usize = 16;
-/// So far they lie apart.
+/// Minimum time between samples.
 const APART: Duration = Duration::from_millis(100);
 
 /// How many [`Counter`]s there are.
@@ -15,17 +15,15 @@ const COUNTERS: usize = 4;
 /// The counters, in the order in which they are sampled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Counter {
-    /// Commands.
     Commands,
     /// Bytes from clients.
     BytesIn,
     /// Bytes to clients.
     BytesOut,
-    /// Turns of the loop.
     Turns,
 }
 
-/// How fast counters grow.
+/// The recent per-second rates of each [`Counter`].
 #[derive(Debug, Default)]
 pub struct Rates {
     last: Option<(Instant, [u64; COUNTERS])>,
@@ -34,7 +32,7 @@ pub struct Rates {
 }
 
 impl Rates {
-    /// Takes a sample if the last one is old enough; true if it did.
+    /// Takes a sample if the previous one is old enough. Returns whether it did.
     pub(crate) fn sample(&mut self, now: Instant, counts: [u64; COUNTERS]) -> bool {
         let Some((at, before)) = self.last else {
             self.last = Some((now, counts));
@@ -46,7 +44,7 @@ impl Rates {
         }
         let micros = passed.as_micros() as u64;
         for (rates, (count, before)) in self.per_second.iter_mut().zip(counts.iter().zip(before)) {
-            // A counter that was reset has not grown.
+            // A counter reset yields a rate of zero.
             let grown = count.saturating_sub(before);
             rates[self.next] = grown.saturating_mul(1_000_000) / micros;
         }

@@ -1,12 +1,11 @@
-//! Which words of a request nobody but its handler may see.
+//! Redacts passwords and other secrets from logged commands.
 
 use quoris_config::table::lookup;
 use quoris_engine::Args;
 
-/// What is shown instead.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// The words of a request with secrets replaced, as `MONITOR` and the slow log show them.
+/// Returns a command's arguments with secrets replaced, for `MONITOR` and the command logs.
 pub fn redacted<'a>(args: &Args<'a>) -> Vec<&'a [u8]> {
     let mut words: Vec<&[u8]> = args.from(0).collect();
     for at in secrets(&words) {
@@ -27,7 +26,7 @@ fn secrets(words: &[&[u8]]) -> Vec<usize> {
         return options.map_or_else(Vec::new, |at| vec![at + 1, at + 2]);
     }
     if is(0, "migrate") {
-        // What follows KEYS is keys, whatever it says.
+        // Everything after `KEYS` is a key, even if it looks like an option.
         let end = (6..words.len()).find(|at| is(*at, "keys")).unwrap_or(words.len());
         let given = |name: &str, secrets: usize| {
             let option = (6..end).find(|at| is(*at, name)).map_or(end, |at| at + 1);

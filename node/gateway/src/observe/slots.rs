@@ -1,7 +1,7 @@
-//! What the keys of each slot have cost, for `CLUSTER SLOT-STATS`.
+//! Per-slot CPU time and network traffic, for `CLUSTER SLOT-STATS`.
 //!
-//! Only with `cluster-slot-stats-enabled`: the clock is then read for every command, and the slot of
-//! its keys computed once more.
+//! Only active with `cluster-slot-stats-enabled`, because it reads the clock for every command and
+//! computes its slot a second time.
 
 use std::cell::{Cell, RefCell};
 use std::ops::AddAssign;
@@ -12,14 +12,14 @@ use quoris_engine::{Args, SLOT_COUNT, Slot};
 use crate::dispatch::slot_of;
 use crate::registry::Entry;
 
-/// What has been spent on the keys of one slot.
+/// Resource usage attributed to a slot or key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotUse {
-    /// In commands.
+    /// Command execution time.
     pub time: Duration,
-    /// Of requests.
+    /// Request bytes.
     pub bytes_in: u64,
-    /// Of replies.
+    /// Reply bytes.
     pub bytes_out: u64,
 }
 
@@ -34,12 +34,12 @@ impl SlotUse {
         self.time.as_micros() as u64
     }
 
-    /// In both directions.
+    /// Returns the traffic in both directions.
     pub fn bytes(&self) -> u64 {
         self.bytes_in + self.bytes_out
     }
 
-    /// What each of several has cost.
+    /// Returns one of `among` equal shares.
     #[must_use]
     pub fn divided(self, among: usize) -> SlotUse {
         let share = among as u64;
@@ -59,16 +59,16 @@ impl AddAssign for SlotUse {
     }
 }
 
-/// The accounts of all slots.
+/// The usage of all slots.
 #[derive(Debug, Default)]
 pub struct SlotStats {
     is_on: Cell<bool>,
-    /// By slot; empty if nothing is counted.
+    /// Indexed by slot; empty while disabled.
     uses: RefCell<Vec<SlotUse>>,
 }
 
 impl SlotStats {
-    /// Begins to count, or stops and forgets.
+    /// Enables or disables the statistics. Either change clears them.
     pub(super) fn configure(&self, is_on: bool) {
         if self.is_on.replace(is_on) != is_on {
             let len = if is_on { SLOT_COUNT } else { 0 };
@@ -76,13 +76,12 @@ impl SlotStats {
         }
     }
 
-    /// Whether anything is counted.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.is_on.get()
     }
 
-    /// What was spent on a slot.
+    /// Returns the usage of one slot.
     pub fn of(&self, slot: Slot) -> SlotUse {
         self.uses.borrow().get(slot.index()).copied().unwrap_or_default()
     }
@@ -92,8 +91,7 @@ impl SlotStats {
         self.uses.borrow_mut().fill(SlotUse::default());
     }
 
-    /// Counts what a command has cost, if it has keys. They are all in one slot, or it does not
-    /// matter.
+    /// Attributes a command's cost to the slot of its first key, if it has one.
     pub(super) fn add(&self, entry: &Entry, args: &Args<'_>, spent: SlotUse) {
         if let Ok(Some(slot)) = slot_of(entry, args, None, true)
             && let Some(account) = self.uses.borrow_mut().get_mut(slot.index())

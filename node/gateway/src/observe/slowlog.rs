@@ -1,33 +1,33 @@
-//! The last commands that stood out: because they took too long, or because they were large.
+//! The bounded command log behind `SLOWLOG` and `COMMANDLOG`.
 
 use std::collections::VecDeque;
 
 use super::redact::redacted;
 use super::{Ran, Source};
 
-/// So many words of a command are kept.
+/// Arguments kept per command.
 const WORDS_MAX: usize = 32;
-/// So many bytes of a word are kept.
+/// Bytes kept per argument.
 const WORD_BYTES_MAX: usize = 128;
 
-/// A command that stood out.
+/// One entry of a [`CommandLog`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedCommand {
-    /// Its number, never reused.
+    /// Never reused.
     pub id: u64,
     /// When it ran, in seconds since the Unix epoch.
     pub at_s: u64,
-    /// How many microseconds it took, or how many bytes it had.
+    /// Duration in microseconds or size in bytes, depending on the log.
     pub amount: u64,
-    /// Its words, shortened.
+    /// The arguments, redacted and truncated.
     pub words: Vec<Vec<u8>>,
-    /// Where the client came from.
+    /// The client's address.
     pub peer: String,
-    /// What the client was called.
+    /// The client's name.
     pub name: Vec<u8>,
 }
 
-/// The last commands that stood out in one way, the newest first.
+/// The most recent commands that exceeded a threshold, newest first.
 #[derive(Debug, Default)]
 pub struct CommandLog {
     entries: VecDeque<LoggedCommand>,
@@ -43,7 +43,8 @@ impl CommandLog {
             at_s,
             amount,
             words: shortened(&redacted(&ran.args)),
-            // What a script calls has no client, as in Redis; its script is slower still.
+            // As in Redis, script calls have no client. The enclosing script is slower and is
+            // logged with one.
             peer: if is_script { String::new() } else { ran.session.peer.to_string() },
             name: if is_script { Vec::new() } else { ran.session.name.borrow().clone() },
         };
@@ -52,28 +53,26 @@ impl CommandLog {
         self.entries.truncate(self.len_max);
     }
 
-    /// Keeps at most so many from now on.
+    /// Sets the capacity and drops the oldest entries beyond it.
     pub fn set_len_max(&mut self, len_max: usize) {
         self.len_max = len_max;
         self.entries.truncate(len_max);
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// The newest first.
+    /// Iterates from newest to oldest.
     pub fn iter(&self) -> impl Iterator<Item = &LoggedCommand> {
         self.entries.iter()
     }
 
-    /// Forgets them. Numbers go on.
+    /// Removes all entries. IDs keep increasing.
     pub fn clear(&mut self) {
         self.entries.clear();
     }

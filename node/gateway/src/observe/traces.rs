@@ -1,20 +1,20 @@
-//! Traces: what a command waits for on its way, as OpenTelemetry wants to know it.
+//! OpenTelemetry traces that break a command's latency down by stage.
 //!
 //! ```text
-//! SET                  from the turn that read it until its reply was written
-//! ├ gather             … until the turn's batch was proposed
-//! ├ write              from there until the entry was in this node's log
-//! ├ sync               … until it was as durable there as is asked for
+//! SET                  from reading the request until its reply was written
+//! ├ gather             … until the batch was proposed
+//! ├ write              from then until the entry was in this node's log
+//! ├ sync               … until it was as durable as appendfsync requires
 //! ├ follow 10.0.0.2    … until this follower had it, if it was among the first
-//! └ apply              the commands of the entry ran
+//! └ apply              execution of the entry's commands
 //! ```
 //!
-//! Told of are one write in so many (`otlp-trace-one-in`), whatever takes as long as `SLOWLOG` asks for,
-//! and each command of a client that has named its own trace with `CLIENT SETINFO TRACEPARENT`. What
-//! does not go through the log has no steps.
+//! A trace is exported for one in `otlp-trace-one-in` writes, for commands that exceed the slow log
+//! threshold, and for every command of a client that has set `CLIENT SETINFO TRACEPARENT`. Commands
+//! that do not go through the log have no stages.
 //!
-//! While nobody wants traces, a batch costs one comparison more, and a command none. Otherwise the
-//! clock is read three times for a batch.
+//! With tracing disabled, the cost is one comparison per batch and nothing per command. With it
+//! enabled, the clock is read three times per batch.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -29,65 +29,63 @@ use crate::registry::Entry;
 use crate::session::Session;
 use crate::turn::{Batch, Item, Kind};
 
-/// A slow disk makes everything slow, and one of that is enough for so long.
+/// Minimum time between traces of slow commands, since a slow disk makes every command slow.
 const SLOW_REST: Duration = Duration::from_millis(100);
 
-/// What a client calls the span that its commands belong to.
+/// The client's span that its commands are children of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parent {
-    /// The trace.
+    /// The trace ID.
     pub trace: [u8; 16],
-    /// The span in it.
+    /// The span ID.
     pub span: [u8; 8],
 }
 
-/// What a command has waited for. Times are in nanoseconds since the Unix epoch.
+/// The trace of one command. Times are in nanoseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
-    /// Whose span it is part of, if the client has said so.
+    /// The parent span, if the client set one.
     pub parent: Option<Parent>,
     /// `get`, or `config|get`.
     pub command: String,
     /// The selected database.
     pub db: u16,
-    /// The port of the node.
+    /// The node's client port.
     pub port: u16,
-    /// The entry that it was in: its index in the shard's log, and how many commands it had.
+    /// The index of its log entry, and the number of commands in that entry.
     pub entry: Option<(u64, usize)>,
-    /// From when to when.
+    /// Start and end.
     pub time_ns: (u64, u64),
-    /// What happened meanwhile.
     pub steps: Vec<Step>,
 }
 
-/// A part of a command's way.
+/// One stage of a traced command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// What it is called.
     pub name: &'static str,
-    /// The other node that it happened on.
+    /// The follower's address, for a replication stage.
     pub peer: Option<String>,
-    /// From when to when.
+    /// Start and end.
     pub time_ns: (u64, u64),
 }
 
-/// Which commands are traced.
+/// Sampling state that decides which commands are traced.
 #[derive(Default)]
 pub struct Traces {
     is_on: Cell<bool>,
     one_in: Cell<u64>,
-    /// So many writes are passed over before the next.
+    /// Number of writes to skip before the next sample.
     left: Cell<u64>,
-    /// Some client may have named its trace.
+    /// At least one client may have set a trace parent.
     has_parents: Cell<bool>,
-    /// When the first command of the turn's batch was read.
+    /// When the first command of the open batch was read.
     begun: Cell<Option<Instant>>,
-    /// Commands of an entry run, which are told of together.
+    /// A batch is being applied. Its commands are traced as a batch, not individually.
     is_applying: Cell<bool>,
     rests_until: Cell<Option<Instant>>,
 }
 
-/// When a batch had its first command, and when it was proposed.
+/// When a batch received its first command, and when it was proposed.
 pub(crate) type Times = (Instant, Instant);
 
 impl Traces {
@@ -97,12 +95,12 @@ impl Traces {
         self.left.set(one_in.saturating_sub(1));
     }
 
-    /// Whether some client may have named its trace, and somebody wants to know.
+    /// Whether tracing is on and a client may have set a trace parent.
     pub(super) fn has_parents(&self) -> bool {
         self.has_parents.get()
     }
 
-    /// A connection's commands, which had been read at `now`, have joined the turn's batch.
+    /// Records that commands read at `now` have joined the open batch.
     #[inline]
     pub(crate) fn joined(&self, now: Instant) {
         if self.is_on.get() && self.begun.get().is_none() {
@@ -110,7 +108,7 @@ impl Traces {
         }
     }
 
-    /// The turn's batch is proposed.
+    /// Returns the timestamps of the batch being proposed, if tracing is on.
     #[inline]
     pub(crate) fn proposed(&self) -> Option<Times> {
         self.is_on.get().then(|| {
@@ -119,7 +117,7 @@ impl Traces {
         })
     }
 
-    /// Which of so many commands is traced, if any.
+    /// Returns which of the next `count` commands is sampled, if any.
     fn draw(&self, count: usize) -> Option<usize> {
         let (one_in, left, count) = (self.one_in.get(), self.left.get(), count as u64);
         if one_in == 0 || count <= left {
@@ -130,7 +128,7 @@ impl Traces {
         Some(left as usize)
     }
 
-    /// Whether another slow command is told of.
+    /// Rate limit for traces of slow commands.
     fn may_tell(&self, now: Instant) -> bool {
         let may = self.rests_until.get().is_none_or(|end| now >= end);
         if may {
@@ -141,7 +139,7 @@ impl Traces {
 }
 
 impl Gateway {
-    /// Begins to trace, if the process has somebody who wants to know.
+    /// Enables tracing if the process has a trace exporter.
     pub fn trace_if_wanted(&self) {
         let is_wanted = self.observe.process().takes_traces();
         self.observe.traces.is_on.set(is_wanted);
@@ -159,7 +157,7 @@ impl Gateway {
         }
     }
 
-    /// Looks whether there are still clients that have named a trace.
+    /// Clears `has_parents` once no client has a trace parent.
     pub(super) fn forget_parents(&self) {
         let traces = &self.observe.traces;
         if traces.has_parents.get() {
@@ -169,7 +167,7 @@ impl Gateway {
         }
     }
 
-    /// Runs a batch, and tells of it if somebody wants to know.
+    /// Applies a batch through `run` and exports traces for its selected commands.
     #[inline]
     pub(crate) fn traced<T>(
         &self,
@@ -215,7 +213,7 @@ impl Gateway {
             (is_slow && chosen.is_empty() && self.observe.traces.may_tell(now)).then_some(0)
         });
         chosen.extend(others.map(|at| (&batch.items[at], None)));
-        // Of what was answered at once nothing is known but the reply.
+        // A precomputed reply has no command to trace.
         chosen.retain(|(item, _)| item.kind != Kind::Said);
         if chosen.is_empty() {
             return;
@@ -231,7 +229,7 @@ impl Gateway {
         }
     }
 
-    /// What an entry has waited for.
+    /// Returns the stages of the log entry at `index`.
     fn steps(
         &self,
         (first, proposed): Times,
@@ -259,7 +257,7 @@ impl Gateway {
         Some(host_and_port(&node.host, node.client_port(false)))
     }
 
-    /// Tells of a command that has run outside the log.
+    /// Traces a command that did not go through the log, if it is slow or has a parent.
     pub(super) fn trace(&self, ran: &Ran<'_>, time: Duration, source: Source) {
         let traces = &self.observe.traces;
         if !traces.is_on.get() || traces.is_applying.get() || source != Source::Client {
@@ -288,7 +286,7 @@ impl Gateway {
     }
 }
 
-/// Two moments by the clock of the day, which showed `unix_us` at `now`.
+/// Converts two instants to Unix nanoseconds, given that the wall clock showed `unix_us` at `now`.
 fn span((now, unix_us): (Instant, u64), from: Instant, to: Instant) -> (u64, u64) {
     let at = |moment| {
         let ago = now.saturating_duration_since(moment).as_nanos() as u64;
@@ -298,11 +296,10 @@ fn span((now, unix_us): (Instant, u64), from: Instant, to: Instant) -> (u64, u64
 }
 
 impl Parent {
-    /// Reads a `traceparent` as W3C's Trace Context has it. `Ok(None)` if the client does not record
-    /// that trace.
+    /// Parses a W3C Trace Context `traceparent`. Returns `Ok(None)` if its sampled flag is not set.
     ///
     /// # Errors
-    /// If it is none.
+    /// Fails if the value is malformed.
     pub(crate) fn parse(text: &[u8]) -> Result<Option<Parent>, ()> {
         let parts: Vec<&[u8]> = text.split(|byte| *byte == b'-').collect();
         let [version, trace, span, flags, ..] = parts[..] else { return Err(()) };
@@ -320,7 +317,7 @@ impl Parent {
     }
 }
 
-/// Lower-case hexadecimal digits.
+/// Decodes exactly `N` bytes from lowercase hexadecimal.
 fn bytes<const N: usize>(text: &[u8]) -> Result<[u8; N], ()> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Ok(byte - b'0'),
@@ -352,7 +349,7 @@ mod tests {
                 drawn.extend(traces.draw(*count).map(|at| first + at));
                 first += count;
             }
-            // Of a batch, one is enough.
+            // At most one command per batch is sampled.
             let expected: &[usize] = if batches.len() == 1 { &[9] } else { &[9, 19, 29] };
             assert_eq!(drawn, expected, "{batches:?}");
         }

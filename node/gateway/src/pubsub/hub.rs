@@ -1,4 +1,4 @@
-//! Who listens to what on this node.
+//! This node's subscriber tables and local message delivery.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,12 +20,12 @@ pub(crate) struct Hub {
     pub(super) interest: Interest,
 }
 
-/// A channel or pattern that somebody listens to.
+/// The subscribers of one channel or pattern.
 #[derive(Default)]
 pub(super) struct Place {
-    /// Under which number the other nodes were told of it.
+    /// Sequence number of the interest update that announced it to other nodes.
     pub(super) number: u64,
-    /// Subscriptions that are about to be confirmed.
+    /// Number of subscriptions awaiting confirmation.
     coming: u32,
     clients: BTreeMap<u64, Rc<Session>>,
 }
@@ -36,7 +36,7 @@ impl Place {
     }
 }
 
-/// Subscriptions that other nodes have been told of and that have yet to be confirmed.
+/// Subscriptions that have been announced to other nodes but not yet confirmed to the client.
 pub(crate) struct Announcement {
     gateway: Rc<Gateway>,
     kind: Kind,
@@ -45,12 +45,11 @@ pub(crate) struct Announcement {
 }
 
 impl Announcement {
-    /// Completes when all nodes that have a stream to this one have taken note.
+    /// Waits until all nodes with a stream to this one have acknowledged it, or the timeout.
     pub(crate) async fn settled(&self) {
         self.gateway.pubsub.interest.settled(self.number).await;
     }
 
-    /// What was announced.
     pub(crate) fn names(&self) -> &[Rc<[u8]>] {
         &self.names
     }
@@ -63,7 +62,7 @@ impl Drop for Announcement {
 }
 
 impl Hub {
-    /// Whether a client may keep all that it has subscribed to.
+    /// Whether `permissions` allow all of the client's subscriptions.
     pub(crate) fn may_stay(session: &Session, rights: &Rights) -> bool {
         let subscriptions = session.subscriptions.borrow();
         let Some(own) = &*subscriptions else { return true };
@@ -73,8 +72,8 @@ impl Hub {
         })
     }
 
-    /// Tells the other nodes that these names will have a listener. None if there is nothing to
-    /// wait for: nobody to tell, or everybody knows.
+    /// Announces upcoming subscriptions to the other nodes. Returns `None` if there is nothing to
+    /// wait for, because there are no peers or all have already acknowledged these names.
     pub(crate) fn announce(
         &self,
         gateway: &Rc<Gateway>,
@@ -102,8 +101,8 @@ impl Hub {
         Some(Announcement { gateway: Rc::clone(gateway), kind, names: names.to_vec(), number })
     }
 
-    /// Has the other nodes send what is published to any channel of the cluster, or only what has
-    /// listeners here.
+    /// Sets whether the other nodes forward every cluster-wide message, regardless of local
+    /// subscribers.
     pub(crate) fn hear_all(&self, is_on: bool) {
         let all: [Rc<[u8]>; 1] = [Rc::from(&b"*"[..])];
         if !is_on {
@@ -130,7 +129,7 @@ impl Hub {
         self.interest.tell(kind, &gone, false);
     }
 
-    /// Subscribes a client, and confirms every name.
+    /// Subscribes a client and writes a confirmation for each name.
     pub(crate) fn enter(
         &self,
         session: &Rc<Session>,
@@ -139,7 +138,8 @@ impl Hub {
         reply: &mut Writer<'_>,
     ) {
         if session.ending() == Ending::Now {
-            // A transaction may run when its client has gone; nobody would end this any more.
+            // A transaction can run after its client has disconnected, and nothing would
+            // unsubscribe it.
             return;
         }
         let mut subscriptions = session.subscriptions.borrow_mut();
@@ -147,7 +147,7 @@ impl Hub {
         let mut table = self.tables[kind as usize].borrow_mut();
         let mut fresh = Vec::new();
         for name in names {
-            // The bytes are kept once, however many listen.
+            // All subscribers share one copy of the name.
             let known = table.get_key_value(name).map(|(known, _)| Rc::clone(known));
             let name = known.unwrap_or_else(|| {
                 fresh.push(Rc::clone(name));
@@ -167,8 +167,8 @@ impl Hub {
         }
     }
 
-    /// Ends subscriptions of a client, those of all `names` or of all that it has, and confirms
-    /// each. One without any is told so.
+    /// Unsubscribes a client from `names`, or from everything of this kind, and confirms each. A
+    /// client without subscriptions gets one confirmation with a null name.
     pub(crate) fn leave(
         &self,
         session: &Session,
@@ -189,7 +189,7 @@ impl Hub {
         self.remove(session, kind, &all, |name, count| end.write(Some(name), count, reply));
     }
 
-    /// Ends all subscriptions of a client that does not need to be told.
+    /// Removes all of a client's subscriptions without confirmations.
     pub(crate) fn forget(&self, session: &Session) {
         if !session.is_subscriber.get() {
             return;
@@ -233,8 +233,8 @@ impl Hub {
         self.interest.tell(kind, &gone, false);
     }
 
-    /// Sends a message to the clients of this node that listen to its channel; returns how often
-    /// it was sent. `kind`: [`Kind::Shard`] for `SPUBLISH`, else [`Kind::Channel`].
+    /// Delivers a message to this node's subscribers and returns the number of deliveries. `kind`
+    /// is [`Kind::Shard`] for `SPUBLISH`, otherwise [`Kind::Channel`].
     pub(crate) fn deliver(
         &self,
         gateway: &Gateway,
@@ -262,7 +262,7 @@ impl Hub {
         sent
     }
 
-    /// The names of a kind that have listeners, in their order.
+    /// Returns the sorted names that have subscribers, optionally filtered by `pattern`.
     pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Rc<[u8]>> {
         let table = self.tables[kind as usize].borrow();
         let heard = table.iter().filter(|(_, place)| !place.clients.is_empty());
@@ -270,26 +270,25 @@ impl Hub {
         wanted.map(|(name, _)| Rc::clone(name)).collect()
     }
 
-    /// How many names of a kind have listeners.
+    /// Returns the number of names that have subscribers.
     pub(crate) fn len(&self, kind: Kind) -> usize {
         let table = self.tables[kind as usize].borrow();
         table.values().filter(|place| !place.clients.is_empty()).count()
     }
 
-    /// Whether anybody listens to channels of the whole cluster.
+    /// Whether any client subscribes to a cluster-wide channel or a pattern.
     pub(crate) fn has_listeners(&self) -> bool {
         let kinds = [Kind::Channel, Kind::Pattern];
         let is_heard = |place: &Place| !place.clients.is_empty();
         kinds.into_iter().any(|kind| self.tables[kind as usize].borrow().values().any(is_heard))
     }
 
-    /// How many clients listen to a name.
     pub(crate) fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
         self.tables[kind as usize].borrow().get(name).map_or(0, |place| place.clients.len())
     }
 
-    /// Ends the subscriptions to channels whose slots belong to other shards now, and tells the
-    /// clients, who then look for the new owner.
+    /// Unsubscribes clients from shard channels whose slots have migrated. The confirmation prompts
+    /// them to find the new owner.
     pub(crate) fn drop_moved(&self, gateway: &Gateway) {
         let names = self.names(Kind::Shard, None);
         let routes = (!names.is_empty()).then(|| gateway.routes());
@@ -310,7 +309,7 @@ impl Hub {
         }
     }
 
-    /// Visits every name that has or will have a listener.
+    /// Visits every name that has a current or pending subscriber.
     pub(super) fn each_wanted(&self, mut visit: impl FnMut(Kind, &Rc<[u8]>)) {
         for kind in Kind::ALL {
             self.tables[kind as usize].borrow().keys().for_each(|name| visit(kind, name));

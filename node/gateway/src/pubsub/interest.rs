@@ -1,4 +1,4 @@
-//! What this node wants to be sent, as it tells the others.
+//! Announces this node's subscriptions to the other nodes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -12,13 +12,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{Hub, Kind, PATIENCE};
 use crate::gateway::Gateway;
 
-/// Names in one message.
+/// Limit on the names in one message.
 const NAMES_MAX: usize = 1000;
-/// Changes that a stream may be behind. One that is further behind is closed; the next begins with
-/// everything.
+/// Updates that a stream may lag by. A stream that lags further is closed, and its replacement
+/// starts with the full set.
 const BEHIND_MAX: usize = 4096;
 
-/// The changes so far, and who is told of them.
+/// The sequence number of the latest interest update, and the streams that receive updates.
 #[derive(Default)]
 pub(super) struct Interest {
     number: Cell<u64>,
@@ -26,21 +26,21 @@ pub(super) struct Interest {
     news: Notify,
 }
 
-/// A node that has a stream to this one.
+/// An inbound stream from another node.
 struct Told {
     outbound: mpsc::Sender<wire::Interest>,
-    /// The last change that it has taken note of.
+    /// The latest update that the peer has acknowledged.
     heard: Cell<u64>,
 }
 
-/// This node's end of a stream that another has to it, for as long as it lives.
+/// Keeps a [`PeerStream`] registered until dropped.
 pub(super) struct Listening {
     gateway: Weak<Gateway>,
     told: Rc<Told>,
 }
 
 impl Listening {
-    /// The other has taken note of a change.
+    /// Records the peer's acknowledgment of update `number`.
     pub(super) fn heard(&self, number: u64) {
         if number > self.told.heard.get() {
             self.told.heard.set(number);
@@ -61,7 +61,8 @@ impl Drop for Listening {
 }
 
 impl Hub {
-    /// Another node has opened a stream: what it is told, beginning with everything.
+    /// Registers a stream that another node opened, and returns its interest updates, starting with
+    /// the full set.
     pub(super) fn open(
         &self,
         gateway: &Rc<Gateway>,
@@ -93,13 +94,13 @@ pub(super) const fn wire_kind(kind: Kind) -> WireKind {
 }
 
 impl Interest {
-    /// Whether there is nobody to tell.
+    /// Whether no other node has a stream to this one.
     pub(super) fn is_alone(&self) -> bool {
         self.streams.borrow().is_empty()
     }
 
-    /// Tells everybody that names have got their first listener, or lost their last. Returns the
-    /// number of the change.
+    /// Announces that `names` gained their first subscriber or lost their last. Returns the
+    /// update's sequence number.
     pub(super) fn tell(&self, kind: Kind, names: &[Rc<[u8]>], wanted: bool) -> u64 {
         for names in names.chunks(NAMES_MAX) {
             self.number.set(self.number.get() + 1);
@@ -115,12 +116,12 @@ impl Interest {
         self.number.get()
     }
 
-    /// Whether everybody has taken note of a change.
+    /// Whether all peers have acknowledged update `number`.
     pub(super) fn is_settled(&self, number: u64) -> bool {
         self.streams.borrow().iter().all(|told| told.heard.get() >= number)
     }
 
-    /// Completes when everybody has taken note of a change, or will not any more.
+    /// Waits until all peers have acknowledged update `number`, or for [`ACK_TIMEOUT`].
     pub(super) async fn settled(&self, number: u64) {
         let all = async {
             loop {
@@ -131,7 +132,7 @@ impl Interest {
                 news.await;
             }
         };
-        // A node that does not answer is about to lose its stream.
+        // A peer that does not respond is about to lose its stream.
         let _ = timeout(PATIENCE, all).await;
     }
 }

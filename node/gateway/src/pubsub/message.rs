@@ -1,4 +1,4 @@
-//! A message on its way to many clients, written once for each protocol.
+//! A push message for many clients, encoded at most once per protocol version.
 
 use std::rc::Rc;
 
@@ -7,21 +7,20 @@ use quoris_resp::{Protocol, Writer};
 use crate::gateway::Gateway;
 use crate::session::{Ending, Session};
 
-/// More than what surrounds a word of a message.
+/// Upper bound on the RESP framing of one element.
 const FRAME: usize = 16;
 
-/// The client whose command is running: a message to it follows the reply to that.
+/// The publishing client. Messages to it are buffered, so that they follow its command's reply.
 pub(crate) struct Own<'a> {
-    /// Its number.
+    /// The client ID.
     pub(crate) id: u64,
-    /// Where the messages to it go.
     pub(crate) messages: &'a mut Vec<u8>,
 }
 
-/// A push message of some words.
+/// A push message of bulk strings.
 pub(crate) struct Message<'a> {
     words: &'a [&'a [u8]],
-    /// As each protocol writes it, once somebody needs it.
+    /// The RESP2 and RESP3 encodings, built on first use.
     forms: [Vec<u8>; 2],
 }
 
@@ -42,7 +41,7 @@ impl<'a> Message<'a> {
         form
     }
 
-    /// Appends the message to a client's output. False if the client is on its way out.
+    /// Appends the message to a client's output. Returns `false` if the client is closing.
     pub(crate) fn send(
         &mut self,
         gateway: &Gateway,

@@ -1,26 +1,26 @@
-//! Publish and subscribe: who listens to what on this node, and what the others listen to.
+//! Pub/sub: this node's subscriptions and the routing of messages between nodes.
 //!
 //! # On one node
 //!
-//! A [`Hub`] has a table of listeners for each [`Kind`]: channels, patterns, and the channels of
-//! shards. A message is written once for each protocol that a listener speaks ([`message`]) and
-//! appended to the output of each, behind what is there already. A client that does not read is
-//! cut off by its output limit, so that it costs nobody else anything.
+//! The [`Hub`] has a subscriber table for each [`Kind`]: channels, patterns and shard channels. A
+//! message is encoded once per protocol version ([`message`]) and appended to each subscriber's
+//! output. A client that does not read is closed by its output buffer limit, so it does not affect
+//! others.
 //!
 //! # Between nodes
 //!
-//! Every node has a stream to every other ([`relay`]), on connections of their own. It sends what
-//! its clients publish, but only what the other node *wants*: each tells the others which names
-//! have listeners ([`interest`]), all of them when a stream opens and changes from then on. As long
-//! as it is not known what another node wants, it is sent everything.
+//! Every node has a stream to every other node ([`relay`]), each on a dedicated connection. It
+//! forwards only the messages that the peer is interested in. Nodes announce which names have
+//! subscribers ([`interest`]): the full set when a stream opens, and changes after that. Until a
+//! peer's interest is known, it receives everything.
 //!
-//! A subscription is confirmed to the client when the nodes that have a stream to this one have
-//! taken note of it. So what anybody publishes anywhere after a confirmation arrives, unless a
-//! connection between nodes breaks: like Redis, a node sends a message once and does not keep it.
-//! Messages of one publisher arrive in their order, because they take one way.
+//! A subscription is confirmed to the client after all nodes with a stream to this one have
+//! acknowledged it. Every message published anywhere after the confirmation therefore arrives,
+//! unless a connection between nodes breaks: as in Redis, delivery is at most once. Messages from
+//! one publisher arrive in order, because they all take the same path.
 //!
-//! Invariant: nothing here waits for another node but a subscription for its confirmation, and
-//! that for [`PATIENCE`] at most.
+//! Invariant: only a subscription's confirmation waits for other nodes, and for at most
+//! [`ACK_TIMEOUT`].
 
 mod hub;
 mod interest;
@@ -36,27 +36,26 @@ pub(crate) use self::message::{Message, Own};
 pub(crate) use self::relay::{NodeMessages, Relay, run};
 pub(crate) use self::subscriptions::{Change, Subscriptions};
 
-/// How long a subscription waits for other nodes to take note of it. One that does not in this
-/// time is about to lose its connection, and will hear of it with the next.
+/// How long a subscription waits for other nodes to acknowledge it. A node that misses this
+/// deadline is about to lose its stream, and learns of the subscription on the next one.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 
-/// What can be subscribed to.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// `SUBSCRIBE`: a channel of the whole cluster.
+    /// `SUBSCRIBE`: a cluster-wide channel.
     Channel,
-    /// `PSUBSCRIBE`: all such channels whose names fit.
+    /// `PSUBSCRIBE`: all cluster-wide channels that match a pattern.
     Pattern,
     /// `SSUBSCRIBE`: a channel of the shard that owns its slot.
     Shard,
 }
 
 impl Kind {
-    /// All of them.
     pub(crate) const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 }
 
-/// Whether a channel fits a pattern of `PSUBSCRIBE`.
+/// Whether a channel matches a `PSUBSCRIBE` pattern.
 pub(crate) fn fits(pattern: &[u8], channel: &[u8]) -> bool {
     use quoris_resp::glob::{Case, matches};
     matches(pattern, channel, Case::Sensitive)

@@ -1,4 +1,4 @@
-//! Another node as a place to send messages to: what it wants, and what waits to be sent.
+//! The outbound pub/sub state for one other node: its interest and its message queue.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -10,14 +10,13 @@ use quoris_proto::messages::change::Kind as WireKind;
 
 use super::{Kind, fits};
 
-/// Bytes that wait for a node at most; the oldest messages make room for new ones.
+/// Limit on the bytes queued for one node. Beyond it, the oldest messages are dropped.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// Bytes after which a parcel is closed.
+/// A batch is sent once it reaches this size.
 const PARCEL_BYTES: usize = 64 << 10;
-/// What a message costs beside its own bytes.
+/// Bytes charged per message in addition to its channel and payload.
 const OVERHEAD: usize = 128;
 
-/// Another node.
 pub(super) struct Peer {
     pub(super) id: RaftId,
     /// It is in this node's shard.
@@ -26,12 +25,12 @@ pub(super) struct Peer {
     queue: RefCell<Queue>,
 }
 
-/// What a node wants to be sent.
+/// The names that a node has subscribers for.
 #[derive(Default)]
 struct Wants {
-    /// Everything else can be left out.
+    /// The full set has been received, so other messages need not be forwarded.
     is_complete: bool,
-    /// Copied out of the messages that they came in, which would not be freed otherwise.
+    /// Copied out of the received messages, so that those can be freed.
     names: [BTreeSet<Box<[u8]>>; 3],
 }
 
@@ -39,9 +38,9 @@ struct Wants {
 struct Queue {
     waiting: VecDeque<wire::Publication>,
     bytes: usize,
-    /// The last change that was taken in, to be confirmed.
+    /// The latest interest update received, which is yet to be acknowledged.
     heard: Option<u64>,
-    /// Which stream may take from the queue.
+    /// Generation of the stream that may take from the queue.
     stream: u64,
     dropped: u64,
     waker: Option<Waker>,
@@ -71,7 +70,7 @@ impl Peer {
         Peer { id, is_sibling: Cell::new(false), wants, queue }
     }
 
-    /// Whether a message is to be sent there. If in doubt, it is.
+    /// Whether to forward a message to this node. Always true while its interest is unknown.
     pub(super) fn wants(&self, kind: Kind, channel: &[u8]) -> bool {
         if kind == Kind::Shard && !self.is_sibling.get() {
             return false;
@@ -84,7 +83,7 @@ impl Peer {
         kind == Kind::Channel && patterns.any(|pattern| fits(pattern, channel))
     }
 
-    /// Adds a message to those that wait.
+    /// Queues a message, dropping the oldest ones if the queue is full.
     pub(super) fn push(&self, publication: wire::Publication) {
         let queue = &mut *self.queue.borrow_mut();
         queue.bytes += cost(&publication);
@@ -93,14 +92,14 @@ impl Peer {
             queue.take_first();
             if queue.dropped == 0 {
                 let peer = self.id;
-                tracing::warn!("node {peer:016x} takes messages too slowly: drop the oldest");
+                tracing::warn!(peer = %format_args!("{peer:016x}"), "pub/sub queue is full; dropping the oldest messages");
             }
             queue.dropped += 1;
         }
         queue.wake();
     }
 
-    /// Takes in what the node wants, and has it confirmed.
+    /// Applies an interest update and schedules its acknowledgment.
     pub(super) fn learn(&self, interest: wire::Interest) {
         let mut wants = self.wants.borrow_mut();
         for change in interest.changes {
@@ -108,7 +107,7 @@ impl Peer {
                 Ok(WireKind::Channel) => Kind::Channel,
                 Ok(WireKind::Pattern) => Kind::Pattern,
                 Ok(WireKind::ShardChannel) => Kind::Shard,
-                // A newer release; it cannot expect to be sent what this one does not know.
+                // A subscription kind from a newer release, which this node never publishes to.
                 Err(_) => continue,
             };
             let names = &mut wants.names[kind as usize];
@@ -126,8 +125,7 @@ impl Peer {
         }
     }
 
-    /// A new stream is about to be opened; the one before takes nothing any more. Returns its
-    /// number.
+    /// Invalidates the previous stream and returns the generation of the next one.
     pub(super) fn begin_stream(&self) -> u64 {
         *self.wants.borrow_mut() = Wants::default();
         let queue = &mut *self.queue.borrow_mut();
@@ -137,7 +135,7 @@ impl Peer {
         queue.stream
     }
 
-    /// The node cannot be reached: nothing is kept for it, and it is not known what it wants.
+    /// Discards the queue and the known interest after the stream to the node has ended.
     pub(super) fn lost(&self) {
         *self.wants.borrow_mut() = Wants::default();
         let queue = &mut *self.queue.borrow_mut();
@@ -145,7 +143,7 @@ impl Peer {
         queue.bytes = 0;
     }
 
-    /// The next messages for a stream, several at a time.
+    /// Polls for the next batch of messages. Returns `None` if `stream` has been superseded.
     pub(super) fn poll_parcel(
         &self,
         stream: u64,
@@ -170,7 +168,7 @@ impl Peer {
         }
         if queue.waiting.is_empty() && queue.dropped > 0 {
             let (peer, dropped) = (self.id, std::mem::take(&mut queue.dropped));
-            tracing::warn!("{dropped} messages for node {peer:016x} were dropped");
+            tracing::warn!(peer = %format_args!("{peer:016x}"), dropped, "dropped pub/sub messages for a slow node");
         }
         parcel.heard = heard.unwrap_or_default();
         Poll::Ready(Some(parcel))
@@ -217,7 +215,7 @@ mod tests {
         peer.learn(wire::Interest { number: 4, complete: true, changes: gone });
         assert!(!wants(Kind::Channel, "a"));
         peer.begin_stream();
-        assert!(wants(Kind::Channel, "news"), "a new stream knows nothing");
+        assert!(wants(Kind::Channel, "news"), "a new stream starts without known interest");
     }
 
     #[test]

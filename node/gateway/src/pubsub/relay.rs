@@ -1,4 +1,4 @@
-//! The streams that carry messages between nodes.
+//! The gRPC streams that carry pub/sub messages between nodes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,10 +20,10 @@ use super::interest::Listening;
 use super::peer::Peer;
 use crate::gateway::Gateway;
 
-/// Clients that are sent messages of another node before others have their turn.
+/// The receiving task yields after this many deliveries.
 const SENT_MAX: usize = 4000;
 
-/// The other nodes, as places to send messages to.
+/// Forwards published messages to the other nodes.
 pub(crate) struct Relay {
     peers: RefCell<BTreeMap<RaftId, Rc<Peer>>>,
     accepted: mpsc::UnboundedSender<(Listening, Parcels)>,
@@ -38,7 +38,7 @@ impl Default for Relay {
 }
 
 impl Relay {
-    /// Sends a message to all other nodes that want it.
+    /// Queues a message for every node that is interested in it.
     pub(crate) fn publish(&self, kind: Kind, channel: &[u8], payload: &[u8]) {
         let mut copied = None;
         for peer in self.peers.borrow().values().filter(|peer| peer.wants(kind, channel)) {
@@ -52,7 +52,7 @@ impl Relay {
     }
 }
 
-/// Keeps a stream to every other node, and serves theirs, until it is dropped.
+/// Maintains a stream to every other node and serves their streams, until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     let Some(mut inbox) = gateway.relay.inbox.take() else { return };
     let mut topology = gateway.cluster().changes();
@@ -72,7 +72,7 @@ pub(crate) async fn run(gateway: Rc<Gateway>) {
     }
 }
 
-/// Opens streams to nodes that are new, and closes those to nodes that have left.
+/// Opens streams to new nodes and closes those to removed nodes.
 fn meet(
     gateway: &Rc<Gateway>,
     streams: &mut JoinSet<()>,
@@ -97,7 +97,7 @@ fn meet(
     }
 }
 
-/// Sends messages to one node for as long as it belongs to the cluster.
+/// Keeps a stream open to one node, reconnecting with backoff.
 async fn converse(gateway: Rc<Gateway>, peer: Rc<Peer>) {
     let mut backoff = gateway.cluster().retry_backoff();
     loop {
@@ -105,9 +105,9 @@ async fn converse(gateway: Rc<Gateway>, peer: Rc<Peer>) {
         match talk(&gateway, &peer, stream).await {
             Ok(()) => {
                 backoff.reset();
-                tracing::debug!("the stream of messages to {:016x} has ended", peer.id);
+                tracing::debug!(peer = %format_args!("{:016x}", peer.id), "pub/sub stream ended");
             }
-            Err(error) => tracing::debug!("open a stream of messages to {:016x}: {error}", peer.id),
+            Err(error) => tracing::debug!(%error, "failed to open the pub/sub stream to {:016x}", peer.id),
         }
         peer.lost();
         sleep(backoff.next_delay()).await;
@@ -125,7 +125,7 @@ async fn talk(gateway: &Gateway, peer: &Rc<Peer>, stream: u64) -> std::io::Resul
     Ok(())
 }
 
-/// Takes in what another node sends, until its stream ends.
+/// Delivers another node's messages to local subscribers until its stream ends.
 async fn receive(gateway: Weak<Gateway>, listening: Listening, mut parcels: Parcels) {
     let mut sent = 0;
     while let Some(parcel) = parcels.next().await {
@@ -143,7 +143,7 @@ async fn receive(gateway: Weak<Gateway>, listening: Listening, mut parcels: Parc
     }
 }
 
-/// The service, as the bus calls it.
+/// The handler for inbound pub/sub streams on the cluster bus.
 pub(crate) struct NodeMessages {
     cluster: Rc<Cluster>,
     gateway: Weak<Gateway>,
@@ -166,9 +166,9 @@ impl Messages for NodeMessages {
 
     fn accept(&self, from: RaftId, parcels: Parcels) -> Interests {
         let Some(gateway) = self.gateway.upgrade() else { return stream::empty().boxed_local() };
-        tracing::debug!("node {from:016x} has opened a stream of messages");
+        tracing::debug!(peer = %format_args!("{from:016x}"), "accepted a pub/sub stream");
         let (listening, interests) = gateway.pubsub.open(&gateway);
-        // A node that is about to stop accepts nobody.
+        // Fails only while the node is stopping.
         let _ = gateway.relay.accepted.send((listening, parcels));
         interests.boxed_local()
     }

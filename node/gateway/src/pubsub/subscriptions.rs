@@ -1,5 +1,4 @@
-//! What one client has subscribed to. Few clients have, so that a session only has room for a
-//! pointer to it.
+//! One client's subscriptions. Most clients have none, so the session stores them boxed.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -15,32 +14,30 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// False if it was there.
+    /// Returns `false` if the client was already subscribed.
     pub(super) fn add(&mut self, kind: Kind, name: &Rc<[u8]>) -> bool {
         self.names[kind as usize].insert(Rc::clone(name))
     }
 
-    /// False if it was not there.
+    /// Returns `false` if the client was not subscribed.
     pub(super) fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
         self.names[kind as usize].remove(name)
     }
 
-    /// How many there are of a kind.
     pub(crate) fn len(&self, kind: Kind) -> usize {
         self.names[kind as usize].len()
     }
 
-    /// Whether there are none of any kind.
     pub(super) fn is_empty(&self) -> bool {
         self.names.iter().all(BTreeSet::is_empty)
     }
 
-    /// The names of a kind, in their order.
+    /// Returns the names of one kind in sorted order.
     pub(crate) fn names(&self, kind: Kind) -> Vec<Rc<[u8]>> {
         self.names[kind as usize].iter().cloned().collect()
     }
 
-    /// The number that confirms a change: channels and patterns are counted together.
+    /// Returns the count for a confirmation message. Channels and patterns are counted together.
     pub(crate) fn count(&self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.len(Kind::Channel) + self.len(Kind::Pattern),
@@ -49,12 +46,10 @@ impl Subscriptions {
     }
 }
 
-/// A confirmed subscription or its end, as the client is told.
+/// The confirmation of a subscribe or unsubscribe.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change {
-    /// Of what.
     pub(crate) kind: Kind,
-    /// It begins.
     pub(crate) begins: bool,
 }
 
@@ -70,7 +65,8 @@ impl Change {
         }
     }
 
-    /// Tells the client; `name` is none where it asked to end all of none.
+    /// Writes the confirmation. `name` is `None` if the client unsubscribed without having
+    /// subscriptions.
     pub(crate) fn write(self, name: Option<&[u8]>, count: usize, reply: &mut Writer<'_>) {
         reply.push(3);
         reply.bulk(self.word());

@@ -1,4 +1,4 @@
-//! How a command that the node runs itself is declared.
+//! Declarations of the commands that the node handles itself.
 
 use std::rc::Rc;
 
@@ -11,27 +11,26 @@ use quoris_resp::Writer;
 use crate::gateway::Gateway;
 use crate::session::Session;
 
-/// What a command of the node may see and do: everything.
+/// The context of a node command's handler.
 pub struct NodeCx<'a> {
-    /// The node.
     pub gateway: &'a Rc<Gateway>,
-    /// The client that called.
+    /// The calling client.
     pub session: &'a Rc<Session>,
 }
 
-/// What becomes of a connection after a command of the node.
+/// The result of a node command's handler.
 pub enum Outcome {
     /// The reply has been written.
     Done,
-    /// Push messages have been written, which even a client gets that wants no replies.
+    /// Push messages have been written. `CLIENT REPLY` does not suppress them.
     Pushed,
     /// The reply has been written, and the connection closes after it.
     Close,
-    /// The connection runs nothing until this completes. It appends the reply to the session
-    /// itself (with [`Gateway::reply`]), unless it fails: then the error is the reply.
+    /// The connection is parked until the future completes. The future sends the reply itself with
+    /// [`Gateway::reply`]; if it fails, the error is the reply.
     Later(LocalBoxFuture<'static, Result>),
-    /// This write of the engine, which clients cannot call, joins the turn's batch, and its reply
-    /// is the command's. Only a leader may ask for it.
+    /// This internal engine write joins the open batch, and its reply becomes the command's. Only
+    /// valid on the leader.
     Write(Vec<Vec<u8>>),
 }
 
@@ -41,19 +40,17 @@ pub type Handler = fn(&mut NodeCx<'_>, Args<'_>, &mut Writer<'_>) -> Result<Outc
 /// A command that runs in the node, outside the engine.
 #[derive(Clone, Copy)]
 pub struct NodeCommand {
-    /// Its declaration.
     pub command: Command,
     pub(super) handlers: Handlers,
 }
 
-/// What runs a command.
+/// The implementation of a [`NodeCommand`].
 #[derive(Clone, Copy)]
 pub(super) enum Handlers {
-    /// This.
     One(Handler),
     /// The engine runs it.
     Engine,
-    /// The subcommands, and what runs if there is no word for one.
+    /// The subcommands, and the handler for a call without a subcommand.
     Each(&'static [NodeCommand], Option<Handler>),
 }
 
@@ -76,7 +73,7 @@ impl NodeCommand {
         NodeCommand { command: Command { spec, run: Run::Read(run) }, handlers: Handlers::Engine }
     }
 
-    /// What a container does without a word for a subcommand.
+    /// Sets the handler for a container that is called without a subcommand.
     #[must_use]
     pub const fn or_alone(mut self, run: Handler) -> Self {
         if let Handlers::Each(_, alone) = &mut self.handlers {
@@ -95,7 +92,7 @@ pub struct Subcommands {
     pub nodes: &'static [NodeCommand],
 }
 
-/// The declarations alone.
+/// Extracts the engine-level declarations from node commands.
 pub const fn declarations<const N: usize>(nodes: &[NodeCommand; N]) -> [Command; N] {
     let mut commands = [nodes[0].command; N];
     let mut at = 0;

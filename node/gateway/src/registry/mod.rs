@@ -1,4 +1,4 @@
-//! All commands that clients may call: the engine's, and those that the node runs itself.
+//! The command table: the engine's commands and those that the node handles itself.
 
 mod declare;
 mod renamed;
@@ -17,19 +17,18 @@ pub use self::declare::{Handler, NodeCommand, NodeCx, Outcome, Subcommands, decl
 pub(crate) use self::renamed::{Meaning, Renamed};
 use crate::scripts::{PARTS, Part};
 
-/// Where the keys of a command are, in the form that routing wants.
+/// The key positions of a command, precomputed for routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// There are none.
     None,
-    /// Exactly one, which is this word.
+    /// Exactly one key, at this argument index.
     One(u8),
-    /// To be looked for with the key specifications; the first is this word if that is known.
+    /// Found through the key specifications. Holds the first key's index if it is fixed.
     Several(Option<u8>),
 }
 
 impl Keys {
-    /// The word of the first key, where that does not take a search.
+    /// Returns the first key's argument index if it is fixed.
     #[inline]
     pub fn first(self) -> Option<usize> {
         match self {
@@ -39,20 +38,20 @@ impl Keys {
     }
 }
 
-/// What a command is to a transaction.
+/// How a command behaves with respect to `MULTI`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// It is queued after `MULTI`.
+    /// Queued after `MULTI`.
     Queued,
-    /// It runs at once, also behind writes of the same pipeline: it only concerns the session.
+    /// Affects only the session, so it runs immediately, even after a pipelined write.
     Instant,
-    /// It is not queued.
+    /// Runs without being queued.
     Free,
-    /// `WATCH`, which is not queued and goes where the keys are.
+    /// `WATCH`: not queued, and routed by its keys.
     Watch,
     /// `EXEC`.
     Exec,
-    /// `SELECT`: those behind it run in another database.
+    /// `SELECT`: queued, and changes the database of the commands queued after it.
     Select,
     /// `CONFIG SET`: queued as a write if it changes only replicated settings.
     ConfigSet,
@@ -72,33 +71,29 @@ impl Role {
     }
 }
 
-/// A command or subcommand that can run.
+/// An executable command or subcommand, with the properties that dispatch needs.
 pub struct Entry {
-    /// Its number: the index of its statistics.
+    /// Its index in the registry and in the command statistics.
     pub number: u16,
-    /// Its declaration.
     pub command: &'static Command,
-    /// The name of the command that it is a subcommand of.
+    /// The parent command's name, for a subcommand.
     pub container: Option<&'static str>,
-    /// Its keys.
     pub keys: Keys,
-    /// What it runs as where it only reads: a script that never writes, or what is about scripts on a
-    /// node that does not lead its shard.
+    /// The read-only variant of a scripting command, used for read-only scripts and on followers.
     pub(crate) as_read: Option<&'static Command>,
-    /// `CLIENT PAUSE WRITE` holds it back.
+    /// `CLIENT PAUSE WRITE` applies to it.
     pub(crate) is_held: bool,
-    /// The revision of the engine that its shard has to know: 0 if any will do.
+    /// The minimum engine version of the shard; 0 for any.
     pub(crate) revision: u32,
     /// It can allocate much more than the size of its request, so its entry needs a budget.
     pub(crate) needs_budget: bool,
-    /// It takes about the same short time whenever it is called.
+    /// It runs in short, constant time, so it need not be timed individually.
     pub is_cheap: bool,
-    /// What it is to a transaction.
     pub(crate) role: Role,
-    /// How the node runs it, even if the engine could; `None` if the engine does. A write of the
-    /// engine that has one concerns all shards: see [`Gateway::concerns_all_shards`].
+    /// The node's handler, or `None` if the engine runs the command. An engine write with a handler
+    /// is cluster-wide: see [`Gateway::is_cluster_wide`].
     ///
-    /// [`Gateway::concerns_all_shards`]: crate::gateway::Gateway::concerns_all_shards
+    /// [`Gateway::is_cluster_wide`]: crate::gateway::Gateway::is_cluster_wide
     pub(crate) handler: Option<Handler>,
 }
 
@@ -111,42 +106,41 @@ impl Entry {
         }
     }
 
-    /// Calls `visit` with the words of the keys of a request, until it returns true; true if it
-    /// did.
+    /// Calls `visit` with the argument index of each key until it returns `true`. Returns whether
+    /// it did.
     pub(crate) fn each_key(&self, args: &Args<'_>, visit: impl FnMut(usize) -> bool) -> bool {
         let mut words = Vec::new();
         for spec in self.command.spec.key_specs.iter().flatten() {
-            // A request that does not fit fails in the handler, with the handler's words.
+            // A malformed command fails in its handler, with the handler's error message.
             let _ = spec.find_in(args.len(), |word| args.get(word), &mut words);
         }
         words.into_iter().any(visit)
     }
 
-    /// Whether it may touch keys that its request does not name in the place of keys.
+    /// Whether the command may access keys that it does not declare.
     pub(crate) fn touches_undeclared(&self) -> bool {
         self.keys == Keys::None || self.command.spec.group == Group::Scripting
     }
 
-    /// Whether it is a command of the node that takes keys away.
+    /// Whether this is a node command that deletes keys, such as `MIGRATE`.
     pub(crate) fn takes_keys(&self) -> bool {
         let specs = &self.command.spec.key_specs;
         matches!(self.command.run, Run::Node)
             && specs.iter().flatten().any(|keys| keys.access == KeyAccess::TAKE)
     }
 
-    /// Whether it has a flag.
     #[inline]
     pub fn has(&self, flag: Flags) -> bool {
         self.command.spec.flags.has(flag)
     }
 }
 
-/// All commands.
+/// The command table.
 pub struct Registry {
     catalogue: Rc<Catalogue>,
-    /// By the command's number in the catalogue.
+    /// Indexed by the command's number in the catalog.
     entries: Vec<Entry>,
-    /// The name found last, as it was written, and its number: pipelines repeat themselves.
+    /// Caches the last name looked up, packed, with its index. Pipelines often repeat a command.
     last: Cell<(u64, u16)>,
     pub(crate) renamed: Renamed,
 }
@@ -164,11 +158,12 @@ impl Registry {
         let mut entries = Vec::new();
         all.iter().for_each(|(command, handlers)| add(&mut entries, command, *handlers));
         let catalogue = Rc::new(Catalogue::new(commands));
-        assert_eq!(catalogue.len(), entries.len(), "both number what can run in the same order");
+        assert_eq!(catalogue.len(), entries.len(), "the catalog and the registry number commands alike");
         Registry { catalogue, entries, last: Cell::new((0, 0)), renamed: Renamed::default() }
     }
 
-    /// The command that a request names, if there is one and the number of words fits.
+    /// Looks up a request's command. Returns `None` if it is unknown or internal, or has the wrong
+    /// arity.
     #[inline(always)]
     #[expect(clippy::inline_always, reason = "measured: it runs for every request")]
     pub fn find(&self, args: &Args<'_>) -> Option<&Entry> {
@@ -191,44 +186,44 @@ impl Registry {
         Some(&self.entries[number as usize])
     }
 
-    /// Why [`Registry::find`] found nothing, in Redis's words, and whose refusal it is to count.
+    /// Returns Redis's error for a request that [`Registry::find`] rejected, and the command to
+    /// count it against.
     pub(crate) fn refusal(&self, args: &Args<'_>) -> (quoris_engine::CommandError, Option<u16>) {
         match self.table().check(args) {
             _ if self.renamed.meaning(&args[0]) == Meaning::Nothing => (unknown(args), None),
             Err(error) => (error, self.catalogue.number_of(&args[0])),
-            // An internal command: to a client it does not exist.
+            // Internal commands are hidden from clients.
             Ok(_) => (unknown(args), None),
         }
     }
 
-    /// The number of a command without subcommands, internal ones among them.
+    /// Returns the index of a command without subcommands, including internal ones.
     pub(crate) fn number_of(&self, name: &[u8]) -> Option<u16> {
         self.catalogue.number_of(name)
     }
 
-    /// The commands as rules about users name them.
+    /// Returns the command catalog that ACL rules refer to.
     pub(crate) fn catalogue(&self) -> &Rc<Catalogue> {
         &self.catalogue
     }
 
-    /// The entry with this number.
     #[inline]
     pub fn entry(&self, number: u16) -> &Entry {
         &self.entries[number as usize]
     }
 
-    /// All commands and subcommands that can run.
+    /// Returns all executable commands and subcommands.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// All commands by name, containers among them.
+    /// Returns the top-level commands by name, including containers.
     pub fn table(&self) -> &CommandTable {
         self.catalogue.table()
     }
 }
 
-/// Appends what can run of a command.
+/// Appends the entry for a command, or those for its subcommands.
 fn add(entries: &mut Vec<Entry>, command: &'static Command, handlers: Option<&'static Handlers>) {
     let mut push = |command, container, handler| {
         entries.push(entry(entries.len() as u16, command, container, handler));
@@ -236,7 +231,7 @@ fn add(entries: &mut Vec<Entry>, command: &'static Command, handlers: Option<&'s
     let Run::Container(subs) = command.run else {
         let handler = handlers.map(|handlers| match handlers {
             Handlers::One(handler) => *handler,
-            _ => unreachable!("only a container has several, and only in it is the engine's"),
+            _ => unreachable!("a command without subcommands has exactly one handler"),
         });
         return push(command, None, handler);
     };
@@ -250,20 +245,20 @@ fn add(entries: &mut Vec<Entry>, command: &'static Command, handlers: Option<&'s
                 Handlers::Engine => None,
                 Handlers::Each(..) => unreachable!("subcommands have no subcommands"),
             },
-            Some(_) => unreachable!("a container has several"),
+            Some(_) => unreachable!("a container has a handler per subcommand"),
             None => part(command, sub),
         };
         push(sub, Some(command.spec.name), handler);
     }
 }
 
-/// What the node runs of a container of the engine.
+/// Returns the node's handler for a subcommand of an engine container, if it has one.
 fn part(container: &Command, sub: &Command) -> Option<Handler> {
     let named = |(of, name, _): &&Part| *of == container.spec.name && *name == sub.spec.name;
     PARTS.iter().find(named).map(|(.., handler)| *handler)
 }
 
-/// A name of up to seven bytes and its length as one number; zero for a longer one.
+/// Packs a name of up to seven bytes and its length into an integer. Returns 0 for longer names.
 #[inline]
 fn pack(name: &[u8]) -> u64 {
     if name.len() > 7 {
@@ -306,8 +301,8 @@ fn entry(
     }
 }
 
-/// Whether a command changes something beyond this node, as Redis sees it: scripts are kept by each
-/// node there, and messages and the cached count of a `HyperLogLog` go to replicas.
+/// Whether `CLIENT PAUSE WRITE` applies, following Redis: `SCRIPT` subcommands are local there,
+/// while `PUBLISH` and the cardinality cached by `PFCOUNT` are replicated.
 fn is_held(command: &Command, container: Option<&str>) -> bool {
     let takes_keys = || {
         let specs = command.spec.key_specs.iter().flatten();

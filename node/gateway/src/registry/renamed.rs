@@ -1,30 +1,30 @@
-//! `rename-command`: commands that clients know under another name, or under none.
+//! `rename-command`: commands that are renamed or disabled for clients.
 //!
-//! A request gets the command's own name back as soon as it is parsed. So the log, the other replicas and
-//! the rules of users never see another one, and nodes of a shard may differ in this.
+//! The original name is restored as soon as a request is parsed. The log, the other replicas and
+//! ACL rules therefore only see original names, and the nodes of a shard may have different
+//! renames.
 
 use quoris_engine::CommandTable;
 
-/// Commands by their own names, each with what clients call it: nothing if that is empty.
+/// Pairs of original name and client-facing name. An empty name disables the command.
 #[derive(Default)]
 pub(crate) struct Renamed(Vec<(&'static str, String)>);
 
-/// What the first word of a request means.
+/// What a command name sent by a client refers to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Meaning {
-    /// What it says.
     Itself,
-    /// This command.
+    /// The command with this original name.
     Command(&'static str),
-    /// Nothing any more.
+    /// The name was renamed away or disabled.
     Nothing,
 }
 
 impl Renamed {
-    /// Follows the lines of a configuration, one after the other.
+    /// Applies the `rename-command` directives in order.
     ///
     /// # Errors
-    /// A line that names no command, or a name that is taken.
+    /// Fails if a directive names an unknown command or a new name that is already taken.
     pub(crate) fn new(lines: &[[String; 2]], table: &CommandTable) -> Result<Self, String> {
         let mut renamed = Renamed::default();
         for [old, new] in lines {
@@ -50,7 +50,7 @@ impl Renamed {
         self.0.is_empty()
     }
 
-    /// Their own names.
+    /// Returns the original names of the renamed commands.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().map(|(own, _)| *own)
     }

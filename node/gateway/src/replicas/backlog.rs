@@ -1,23 +1,22 @@
-//! The last bytes of the stream, for replicas whose connection broke.
+//! The replication backlog, which allows partial resyncs after a reconnect.
 
 use std::collections::VecDeque;
 
-/// Bytes of a stream up to its end.
+/// A ring buffer with the tail of the replication stream.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     bytes: VecDeque<u8>,
     size: usize,
-    /// Where the stream ends.
+    /// The stream offset after the last byte.
     end: u64,
 }
 
 impl Backlog {
-    /// Room for so many bytes of a stream that has come to `end`.
+    /// Creates an empty backlog of `size` bytes at stream offset `end`.
     pub(super) fn new(size: usize, end: u64) -> Backlog {
         Backlog { bytes: VecDeque::new(), size, end }
     }
 
-    /// Where the stream ends.
     pub(super) fn end(&self) -> u64 {
         self.end
     }
@@ -28,7 +27,6 @@ impl Backlog {
         self.bytes.drain(..self.bytes.len().saturating_sub(size));
     }
 
-    /// The stream goes on.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.end += bytes.len() as u64;
         let kept = &bytes[bytes.len().saturating_sub(self.size)..];
@@ -37,7 +35,7 @@ impl Backlog {
         self.bytes.extend(kept);
     }
 
-    /// What follows the first `offset` bytes of the stream, if all of it is here.
+    /// Returns the stream from `offset` onward, or `None` if that offset is outside the backlog.
     pub(super) fn behind(&self, offset: u64) -> Option<Vec<u8>> {
         let missing = usize::try_from(self.end.checked_sub(offset)?).ok()?;
         let from = self.bytes.len().checked_sub(missing)?;

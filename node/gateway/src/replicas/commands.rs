@@ -15,18 +15,18 @@ const FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT);
 
 /// PSYNC replicationid offset
 const PSYNC: NodeCommand = NodeCommand::new(
-    Spec::new("psync", Group::Server, "2.8.0", "Begins replication.")
+    Spec::new("psync", Group::Server, "2.8.0", "Starts or resumes replication.")
         .args(&[string("replicationid"), integer("offset")])
         .arity(-3)
-        .differs("For servers of another kind. Nodes of a shard agree on its log over the bus.")
+        .differs("For Redis replicas. The nodes of a shard replicate with Raft over the cluster bus.")
         .flags(FLAGS.or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI)),
     psync,
 );
 
 /// SYNC
 const SYNC: NodeCommand = NodeCommand::new(
-    Spec::new("sync", Group::Server, "1.0.0", "Begins replication, as it was before 2.8.")
-        .differs("For servers of another kind. Nodes of a shard agree on its log over the bus.")
+    Spec::new("sync", Group::Server, "1.0.0", "Starts replication with the protocol of Redis before 2.8.")
+        .differs("For Redis replicas. The nodes of a shard replicate with Raft over the cluster bus.")
         .flags(FLAGS.or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI)),
     sync,
 );
@@ -42,7 +42,7 @@ const REPLCONF: NodeCommand = NodeCommand::new(
 fn psync(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cx.gateway.check_membership()?;
     let offset = parse_i64(&args[2]).ok_or(error::NOT_INTEGER)?;
-    // It names the first byte that it does not have.
+    // The argument is the offset of the first missing byte, counted from 1.
     let has = u64::try_from(offset).map_or(0, |next| next.saturating_sub(1));
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Later(Box::pin(sync::go_on(gateway, session, (args[1].to_vec(), has)))))
@@ -61,7 +61,7 @@ fn replconf(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let mut link = cx.session.link.borrow_mut();
     let option = args.try_get(1).unwrap_or_default();
     if option.eq_ignore_ascii_case(b"ack") {
-        // That is never answered.
+        // `REPLCONF ACK` has no reply.
         if let (Some(link), Some(offset)) = (link.as_mut(), parse_i64(&args[2])) {
             link.acknowledged = offset.max(0).cast_unsigned();
             link.heard_ms = cx.session.active_ms.get();

@@ -1,9 +1,8 @@
-//! What the leader of a shard does for those who follow any of its nodes: it begins their stream and ends
-//! it, and proposes what they are to be told although it is no write. That is how it comes to be the same
-//! on all nodes.
+//! The leader's part in serving Redis replicas. It starts and ends the replication stream, and
+//! proposes stream content that is not a write, so that the stream is identical on all nodes:
 //!
-//! * Signs of life, so that replicas do not take a shard at rest for a dead one.
-//! * Messages: a client that subscribes at a replica hears what is published anywhere in the cluster.
+//! * Heartbeats, so that replicas do not time out on an idle shard.
+//! * Pub/sub messages, so that a replica's subscribers receive everything published in the cluster.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -17,25 +16,25 @@ use tokio::time::Instant;
 use crate::gateway::Gateway;
 use crate::pubsub::Kind;
 
-/// Nodes say every second whether they are followed.
+/// How long a report that a node has Redis replicas stays valid. Nodes report every second.
 const RECENT: Duration = Duration::from_secs(3);
 
-/// A stream that is to begin is not proposed again before.
+/// Minimum time between proposals to start the stream.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// So many bytes of messages do not wait for the end of the turn.
+/// Buffered messages are proposed immediately once they reach this size.
 const MESSAGES_MAX: usize = 1 << 20;
 
-/// What a leader remembers for it.
+/// The leader's state for maintaining the replication stream.
 pub(super) struct Leading {
-    /// Since when this node leads, or when it was started.
+    /// When this node became leader, or when it started.
     since: Cell<Instant>,
-    /// When a stream was proposed.
+    /// When the start of the stream was last proposed.
     begun: Cell<Option<Instant>>,
     pinged: Cell<Option<Instant>>,
-    /// It is sent all messages.
+    /// All nodes forward their pub/sub messages to this one.
     hears: Cell<bool>,
-    /// Those of this turn, as commands.
+    /// The messages of this event loop iteration, encoded as commands.
     messages: RefCell<Vec<u8>>,
 }
 
@@ -56,7 +55,7 @@ impl Gateway {
         self.shard.engine.borrow().feed().is_some()
     }
 
-    /// Does what is due, if this node leads.
+    /// On the leader, starts the stream, ends it after `repl-backlog-ttl`, or proposes a heartbeat.
     pub(super) fn tend_feed(&self) {
         self.hear_messages();
         let (leading, now) = (&self.replicas.leading, Instant::now());
@@ -84,12 +83,12 @@ impl Gateway {
         }
     }
 
-    /// Whether all nodes of the shard know what a stream is.
+    /// Whether the shard's engine version supports the replication stream.
     pub(super) fn can_have_feed(&self) -> bool {
         self.shard.engine_version() >= FEED
     }
 
-    /// A command that older releases do not know has to wait for the last node.
+    /// Proposes a stream command, unless a node of the shard is too old to apply it.
     fn propose_told(&self, words: &[&[u8]]) {
         if self.can_have_feed() {
             let mut payload = Vec::new();
@@ -98,7 +97,8 @@ impl Gateway {
         }
     }
 
-    /// Has all nodes send their messages here, if they are to be passed on.
+    /// Subscribes to all of the cluster's messages while this node is the leader and the stream is
+    /// active.
     pub(super) fn hear_messages(&self) {
         let hears = self.shard.leads() && self.has_feed();
         if self.replicas.leading.hears.replace(hears) != hears {
@@ -106,7 +106,7 @@ impl Gateway {
         }
     }
 
-    /// Passes a message on to those who follow.
+    /// Queues a pub/sub message for the replication stream.
     #[inline]
     pub(crate) fn tell_message(&self, kind: Kind, channel: &[u8], payload: &[u8]) {
         if !self.replicas.leading.hears.get() {
@@ -120,7 +120,8 @@ impl Gateway {
         if waits { self.flusher.wake() } else { self.propose_messages() }
     }
 
-    /// Proposes the messages of a turn. What is written behind them in the same turn comes later.
+    /// Proposes the queued messages. This happens before the open batch, so they precede its writes
+    /// in the stream.
     #[inline]
     pub(crate) fn propose_messages(&self) {
         let messages = self.replicas.leading.messages.take();

@@ -1,32 +1,31 @@
-//! What is known of one who follows.
+//! The per-connection state of a Redis replica.
 
 use quoris_engine::Args;
 use quoris_resp::parse_i64;
 
-/// One who follows, or is about to.
+/// A connection that is a Redis replica, or has started the handshake.
 #[derive(Debug, Default)]
 pub(crate) struct Link {
-    /// The port on which it serves clients; zero if it has not said.
+    /// `REPLCONF listening-port`; 0 if not sent.
     pub(crate) port: u16,
-    /// The address on which it does, if that is another than where it comes from.
+    /// `REPLCONF ip-address`, which overrides the peer address.
     pub(crate) address: Option<String>,
-    /// It wants the file and nothing else.
+    /// `REPLCONF rdb-only`: it wants only the RDB file.
     pub(super) only_file: bool,
-    /// It says every second how far it is, unless it speaks as servers did before 2.8.
+    /// It used `PSYNC` instead of `SYNC`, and so sends an acknowledgment every second.
     pub(super) knows_offsets: bool,
-    /// So much of the stream it has.
+    /// The stream offset in its last `REPLCONF ACK`.
     pub(crate) acknowledged: u64,
-    /// When it said so, in milliseconds since the Unix epoch.
+    /// Time of that acknowledgment, in milliseconds since the Unix epoch.
     pub(crate) heard_ms: u64,
     pub(super) state: State,
 }
 
-/// How far it has come.
 #[derive(Debug)]
 pub(super) enum State {
-    /// It gets a copy, and then what is held for it.
+    /// It is receiving the snapshot. The stream is buffered until that is complete.
     Copying { held: Vec<u8> },
-    /// It gets everything at once.
+    /// It receives the stream directly.
     Online,
 }
 
@@ -37,24 +36,25 @@ impl Default for State {
 }
 
 impl Link {
-    /// In the words of `INFO`.
+    /// Returns the state's name in `INFO replication`.
     pub(crate) fn state(&self) -> &'static str {
         if matches!(self.state, State::Online) { "online" } else { "send_bulk" }
     }
 
-    /// Whether it has got everything, and has to say so now and then.
+    /// Whether the replica is online and must send acknowledgments.
     pub(super) fn has_to_speak(&self) -> bool {
         self.knows_offsets && matches!(self.state, State::Online)
     }
 
-    /// Keeps something for later if its copy has to come first. Returns how many bytes are kept by then.
+    /// Buffers stream bytes during a full resync and returns the buffer's size. Returns 0 if the
+    /// replica is online.
     pub(super) fn hold(&mut self, told: &[u8]) -> usize {
         let State::Copying { held } = &mut self.state else { return 0 };
         held.extend_from_slice(told);
         held.len()
     }
 
-    /// Obeys the options of `REPLCONF`, of which others than these say what it can do.
+    /// Applies `REPLCONF` options. Others, such as capabilities, are ignored.
     pub(super) fn configure(&mut self, args: &Args<'_>) {
         for at in (1..args.len() - 1).step_by(2) {
             let (option, value) = (args[at].to_ascii_lowercase(), &args[at + 1]);

@@ -1,23 +1,24 @@
-//! Replicas of another kind: redis-server and valkey-server that follow this node's shard, and tools that
-//! speak like them.
+//! Serves Redis replicas: redis-server, valkey-server and tools that replicate from this node with
+//! `PSYNC`.
 //!
 //! ```text
 //! replica                          node
-//! REPLCONF …, PSYNC ? -1   ──▶     begins a copy of the state, and tells what entries do from then on
-//!                          ◀──     +FULLRESYNC id offset, the copy as an RDB file
-//!                          ◀──     what was told since: commands, a PING now and then
+//! REPLCONF …, PSYNC ? -1   ──▶     starts a snapshot and buffers the stream from that point
+//!                          ◀──     +FULLRESYNC id offset, then the snapshot as an RDB file
+//!                          ◀──     the replication stream: commands, and periodic PINGs
 //! REPLCONF ACK offset      ──▶     every second
-//! PSYNC id offset          ──▶     after a broken connection: +CONTINUE, if the backlog has the rest
+//! PSYNC id offset          ──▶     after a reconnect: +CONTINUE if the backlog has the rest
 //! ```
 //!
-//! What entries do comes out of the engine as commands, on every replica of the shard, and is the same
-//! stream everywhere (see the engine's [`Feed`](quoris_engine::Feed)). So any node can be followed, and a
-//! replica that changes over to another goes on where it was: the last of the stream stay in the
-//! [`Backlog`] of each. The leader begins it once somebody wants to follow any of them, and ends it
-//! ([`leading`]). All begin anew when slots come or go, and when a node's state is replaced.
+//! The engine emits the effects of each entry as commands, and this replication stream is identical
+//! on every replica of the shard. A Redis replica can therefore attach to any node, and can switch
+//! to another one with a partial resync, because each keeps the tail of the stream in its
+//! [`Backlog`]. The leader starts the stream when any node has a Redis replica, and ends it later
+//! ([`leader`]). All Redis replicas need a full resync when the shard gains or loses slots, and
+//! when a node's state is replaced.
 //!
-//! Whoever reads too slowly is dropped, by `client-output-buffer-limit replica`, and so is one that has
-//! said nothing for `repl-timeout`.
+//! A replica is disconnected if it exceeds `client-output-buffer-limit replica` or is silent for
+//! `repl-timeout`.
 
 mod backlog;
 mod commands;
@@ -42,37 +43,36 @@ use crate::flush::cut_off;
 use crate::gateway::Gateway;
 use crate::session::Session;
 
-/// The backlog never takes more memory, whatever `repl-backlog-size` says of the log on the disk.
+/// Cap on the in-memory backlog. `repl-backlog-size` also sizes the log on disk and may be larger.
 const BACKLOG_BYTES_MAX: u64 = 16 << 20;
 
-/// For so many seconds it is remembered where the stream was.
+/// Number of per-second offset checkpoints that are kept.
 const MARKS: usize = 60;
 
-/// All who follow this node.
+/// The Redis replicas attached to this node.
 #[derive(Default)]
 pub(crate) struct Replicas {
-    /// What this node has told since the stream began here, or the last of it.
     backlog: RefCell<Backlog>,
     followers: RefCell<Vec<Rc<Session>>>,
-    /// Who waits for a copy that has not begun.
+    /// Replicas whose full resync has not started yet.
     waiting: RefCell<Vec<Waiting>>,
     is_copying: Cell<bool>,
     /// The Raft term in the current replication ID.
     term: Cell<u64>,
     leading: Leading,
-    /// Where the stream was, and the shard's log, at the last few seconds.
+    /// Pairs of stream offset and applied log index, one per second, for translating offsets to
+    /// indexes.
     marks: RefCell<VecDeque<(u64, u64)>>,
 }
 
 impl Replicas {
-    /// Those who follow, as of now.
     pub(crate) fn followers(&self) -> Vec<Rc<Session>> {
         self.followers.borrow().clone()
     }
 }
 
 impl Gateway {
-    /// Sends what an entry has done to all who follow.
+    /// Appends `bytes` to the backlog and sends them to all Redis replicas.
     pub(crate) fn feed_replicas(&self, told: &[u8]) {
         let replicas = &self.replicas;
         let term = self.shard.engine.borrow().feed().map_or(0, Feed::term);
@@ -107,11 +107,12 @@ impl Gateway {
         });
     }
 
-    /// The stream has begun or ended, or there is another state: who follows has to begin anew.
+    /// Disconnects all Redis replicas and resets the backlog, because the stream started or ended
+    /// or the state was replaced.
     pub(crate) fn restart_replicas(&self) {
         let replicas = &self.replicas;
         for session in replicas.followers.take() {
-            tracing::info!(client = session.id, "a replica has to begin anew");
+            tracing::info!(client = session.id, "replica needs a full resync");
             session.kill();
         }
         let end = self.shard.engine.borrow().feed().map(|feed| feed.end);
@@ -131,7 +132,7 @@ impl Gateway {
         self.config.borrow().repl_backlog_size().min(BACKLOG_BYTES_MAX) as usize
     }
 
-    /// A connection has ended.
+    /// Unregisters a closed connection if it was a Redis replica.
     pub(crate) fn leave_replicas(&self, session: &Rc<Session>) {
         if session.link.take().is_some() {
             let mut followers = self.replicas.followers.borrow_mut();
@@ -139,7 +140,7 @@ impl Gateway {
         }
     }
 
-    /// The index of the shard's log up to which a replica has everything, as far as it has said.
+    /// Converts a replica's acknowledged offset to the log index that it has fully received.
     pub(crate) fn index_at_replica(&self, link: &Link) -> u64 {
         if link.acknowledged >= self.replicas.backlog.borrow().end() {
             return self.applied_index();
@@ -153,7 +154,8 @@ impl Gateway {
         self.shard.status().applied.map_or(0, |position| position.index)
     }
 
-    /// Looks after those who follow, every second.
+    /// Runs every second: maintains the stream, records a checkpoint and disconnects timed-out
+    /// replicas.
     pub(crate) fn tend_replicas(&self) {
         let replicas = &self.replicas;
         let is_followed =
@@ -174,7 +176,7 @@ impl Gateway {
             let silent = Duration::from_millis(now_ms.saturating_sub(session.active_ms.get()));
             let is_gone = |link: &Link| link.has_to_speak() && silent > timeout;
             if session.link.borrow().as_deref().is_some_and(is_gone) {
-                tracing::warn!(client = session.id, "close a replica that is silent");
+                tracing::warn!(client = session.id, "closing a replica after repl-timeout");
                 session.kill();
             }
         }

@@ -1,4 +1,4 @@
-//! Bringing a replica to where the stream is.
+//! Full and partial resynchronization of Redis replicas.
 
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -14,48 +14,46 @@ use super::link::State;
 use crate::gateway::Gateway;
 use crate::session::Session;
 
-/// Sent at once of a copy.
+/// Size of one chunk of the RDB file.
 const PIECE_BYTES: usize = 1 << 18;
 
-/// Between two looks whether a copy can begin.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// A replica that waits for its copy is told so often that it still gets one; so long one that has more
-/// than this node waits for that.
+/// Interval of the keepalive newlines while a replica waits for its snapshot. Also how long a
+/// resync waits for this node to catch up with a replica that is ahead.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 const FAILED: CommandError =
-    CommandError::fixed("ERR The copy for a replica could not be made, see the node's log");
+    CommandError::fixed("ERR Failed to create the snapshot for a full resync, see the node's log");
 
-/// Has a replica ask again.
+/// Makes the replica retry.
 const NO_LEADER: CommandError = CommandError::fixed(
-    "NOMASTERLINK This node does not have what the replica has, and its shard has no leader",
+    "NOMASTERLINK This node is behind the replica, and its shard has no leader",
 );
 
-/// The same, while a shard is upgraded from a release that did not know of replicas.
+/// Makes the replica retry during a rolling upgrade from a release without `PSYNC` support.
 const TOO_EARLY: CommandError = CommandError::fixed(
-    "NOMASTERLINK This shard can be followed once all its nodes run the new release",
+    "NOMASTERLINK This shard accepts replicas once all its nodes run the new release",
 );
 
-/// One who waits for a copy to begin.
+/// A replica waiting for the snapshot of its full resync.
 pub(super) struct Waiting {
     session: Weak<Session>,
     copy: oneshot::Sender<Begun>,
 }
 
 impl Waiting {
-    /// It wants a file and nothing else.
     fn is_for_file(&self) -> bool {
         let session = self.session.upgrade();
         session.is_some_and(|it| it.link.borrow().as_ref().is_some_and(|link| link.only_file))
     }
 }
 
-/// A copy, and where the stream was when it began.
+/// A finished snapshot and the stream position at which it started.
 #[derive(Clone)]
 struct Begun {
     copied: Rc<Copied>,
-    /// None if nobody is told anything, which is all the same to who wants a file.
+    /// `None` if there is no stream, which an `rdb-only` client does not need.
     feed: Option<Feed>,
 }
 
@@ -73,7 +71,8 @@ impl Gateway {
     }
 }
 
-/// Serves one who has read so much of the stream with this id, and wants the rest.
+/// Handles `PSYNC` for a replica that has `received` bytes of the stream `id`. Falls back to a full
+/// resync if a partial one is impossible.
 pub(super) async fn go_on(
     gateway: Rc<Gateway>,
     session: Rc<Session>,
@@ -85,11 +84,7 @@ pub(super) async fn go_on(
         match gateway.feed().map(|feed| feed.standing(&id, has)) {
             Some(Standing::Behind(id)) => {
                 let Some(rest) = gateway.replicas.backlog.borrow().behind(has) else { break };
-                tracing::info!(
-                    client = session.id,
-                    "a replica goes on {} bytes behind",
-                    rest.len()
-                );
+                tracing::info!(client = session.id, backlog_bytes = rest.len(), "accepted a partial resync");
                 gateway.reply(&session, |reply| {
                     reply.simple(&format!("CONTINUE {id}"));
                     reply.raw(&rest);
@@ -97,7 +92,7 @@ pub(super) async fn go_on(
                 gateway.follow_as_replica(&session, State::Online);
                 return Ok(());
             }
-            // This node has yet to apply what others have.
+            // This node has not yet applied entries that the replica got from another node.
             Some(Standing::Ahead) if asked.elapsed() < PATIENCE => sleep(LOOK).await,
             Some(Standing::Ahead)
                 if gateway.shard.joined().is_none_or(|it| it.leader().is_none()) =>
@@ -110,11 +105,11 @@ pub(super) async fn go_on(
     begin(gateway, session).await
 }
 
-/// Sends a replica a copy of everything, and what comes.
+/// Sends a snapshot, followed by the stream from that point on.
 pub(super) async fn begin(gateway: Rc<Gateway>, session: Rc<Session>) -> Result {
     let (only_file, asked) =
         (session.link.borrow().as_ref().is_some_and(|link| link.only_file), Instant::now());
-    // Nodes that have just met have yet to say what they know.
+    // Nodes that have just connected may not have reported their engine versions yet.
     while !only_file && !gateway.can_have_feed() {
         if asked.elapsed() >= PATIENCE {
             return Err(TOO_EARLY);
@@ -135,7 +130,8 @@ pub(super) async fn begin(gateway: Rc<Gateway>, session: Rc<Session>) -> Result 
     let Begun { copied, feed } = begun;
     let knows_offsets = session.link.borrow().as_ref().ok_or(FAILED)?.knows_offsets;
     if knows_offsets {
-        // What belongs behind the copy counts as well, as if it had been told before.
+        // The commands that follow the snapshot count toward the offset, so start that much
+        // earlier.
         let since = feed.as_ref().map_or(0, |feed| feed.end);
         let id = feed.map_or_else(|| "0".repeat(40), |feed| feed.id(since));
         let offset = since.saturating_sub(copied.behind.len() as u64);
@@ -154,7 +150,7 @@ pub(super) async fn begin(gateway: Rc<Gateway>, session: Rc<Session>) -> Result 
         };
         held
     };
-    tracing::info!(client = session.id, "a replica has its copy, and {} bytes to go", held.len());
+    tracing::info!(client = session.id, buffered_bytes = held.len(), "sent the snapshot for a full resync");
     gateway.reply(&session, |reply| {
         reply.raw(&copied.behind);
         reply.raw(&held);
@@ -162,7 +158,7 @@ pub(super) async fn begin(gateway: Rc<Gateway>, session: Rc<Session>) -> Result 
     Ok(())
 }
 
-/// Sends the file, as fast as it is read.
+/// Sends the RDB file, at the pace at which the replica reads it.
 async fn send(gateway: &Gateway, session: &Rc<Session>, copied: &Copied) -> Result {
     let (group, len) = (gateway.shard.group(), copied.file.file_bytes());
     gateway.reply(session, |reply| reply.raw(format!("${len}\r\n").as_bytes()));
@@ -170,13 +166,13 @@ async fn send(gateway: &Gateway, session: &Rc<Session>, copied: &Copied) -> Resu
     while position < len {
         let piece = group.read_snapshot(copied.file.clone(), position, PIECE_BYTES).await;
         let piece = piece.map_err(|problem| {
-            tracing::error!("read a replica's copy: {problem}");
+            tracing::error!(error = %problem, "failed to read the snapshot for a full resync");
             session.kill();
             FAILED
         })?;
         position += piece.len() as u64;
         gateway.reply(session, |reply| reply.raw(&piece));
-        // The connection goes on with this once the piece is out.
+        // The connection task polls this future again once the chunk is sent.
         yield_now().await;
         while session.output_bytes() > 0 && !session.is_blocked() {
             sleep(Duration::from_millis(1)).await;
@@ -185,14 +181,15 @@ async fn send(gateway: &Gateway, session: &Rc<Session>, copied: &Copied) -> Resu
     Ok(())
 }
 
-/// Makes copies as long as somebody waits for one. All who wait when one begins share it.
+/// Takes snapshots while replicas are waiting. All replicas that are waiting at the start of one
+/// share it.
 async fn make_copies(gateway: Rc<Gateway>) {
     loop {
         gateway.replicas.waiting.borrow_mut().retain(|one| !one.copy.is_closed());
         if gateway.replicas.waiting.borrow().is_empty() {
             break;
         }
-        // Who follows needs a stream; a file can be had without.
+        // A replica needs the stream to be active; an `rdb-only` client does not.
         if gateway.feed().is_none()
             && !gateway.replicas.waiting.borrow().iter().any(Waiting::is_for_file)
         {
@@ -219,7 +216,7 @@ async fn make_copies(gateway: Rc<Gateway>) {
         }
         match gateway.shard.write_copy().await {
             Ok(mut copied) => {
-                // They have selected another database since.
+                // The stream continues in the database that it had selected.
                 if let Some(db) = feed.as_ref().and_then(|feed| feed.db) {
                     let number = db.to_string();
                     let words = [&b"SELECT"[..], number.as_bytes()];
@@ -228,7 +225,7 @@ async fn make_copies(gateway: Rc<Gateway>) {
                 let begun = Begun { copied: Rc::new(copied), feed };
                 waiting.into_iter().for_each(|one| drop(one.copy.send(begun.clone())));
             }
-            Err(problem) => tracing::error!("make a copy for replicas: {problem}"),
+            Err(problem) => tracing::error!(error = %problem, "failed to create the snapshot for a full resync"),
         }
     }
     gateway.replicas.is_copying.set(false);

@@ -1,8 +1,8 @@
-//! What scripts call is counted and shown as if their clients had called it, and the node's own
-//! commands run for those that only read.
+//! Hooks for the commands that scripts call. They are counted and monitored like the client's own,
+//! and read-only scripts can also call node commands.
 //!
-//! Reading the clock twice for each call would cost a tenth of a short one. So one cheap call is timed,
-//! and the next ones of the same script are taken to be like it.
+//! Reading the clock twice would add a tenth to the cost of a short call. Only one cheap call is
+//! therefore timed, and the script's following cheap calls are assumed to take as long.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -21,10 +21,10 @@ use crate::registry::{NodeCx, Outcome};
 use crate::replies;
 use crate::session::Session;
 
-/// How many cheap calls are taken to be like the first of them.
+/// Number of cheap calls that share one measurement.
 const TOGETHER: usize = 16;
 
-/// Who attends to the scripts of a node. One runs at a time.
+/// The node's script hooks. Only one script runs at a time.
 pub(crate) struct Calls {
     /// Dangling for an engine outside a node.
     shard: Weak<Shard>,
@@ -38,31 +38,31 @@ impl Calls {
     }
 }
 
-/// What is known of a script's answer.
+/// Error accounting for a script's reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Told {
-    /// There is an error in it, or it is one.
+    /// The reply is or contains an error.
     has_error: bool,
-    /// That has been counted.
+    /// The error has already been counted.
     is_counted: bool,
 }
 
-/// The script that runs.
+/// The running script's client and call timing.
 struct Script {
     gateway: Rc<Gateway>,
     session: Rc<Session>,
-    /// The command that it has called, in the registry.
+    /// Registry index of the command being called.
     number: Option<u16>,
-    /// When that began, if it is timed.
+    /// Start of that call, if it is timed.
     since: Option<Instant>,
-    /// How long each of the cheap calls took.
+    /// The measured duration that is attributed to each cheap call.
     each: Duration,
     cheap: [u16; TOGETHER],
     len: usize,
 }
 
 impl Script {
-    /// Counts the cheap calls.
+    /// Records the accumulated cheap calls in the statistics.
     fn close(&mut self) {
         for run in self.cheap[..self.len].chunk_by(|one, next| one == next) {
             self.gateway.stats.ran(run[0], run.len() as u64, self.each * run.len() as u32);
@@ -72,7 +72,7 @@ impl Script {
 }
 
 impl Gateway {
-    /// A client's script begins.
+    /// Attaches the hooks to a script that `session` is starting.
     pub(crate) fn attend(self: &Rc<Self>, session: &Rc<Session>) {
         let calls = &self.scripts.calls;
         calls.told.take();
@@ -87,7 +87,7 @@ impl Gateway {
         });
     }
 
-    /// It has ended.
+    /// Detaches the hooks after the script has ended.
     pub(crate) fn dismiss(&self) -> Told {
         let calls = &self.scripts.calls;
         if let Some(mut script) = calls.script.take() {
@@ -96,7 +96,7 @@ impl Gateway {
         calls.told.take()
     }
 
-    /// Counts how a script that is this command in the registry went.
+    /// Counts a script's failure and error reply, unless the error was already counted.
     pub(crate) fn count_script(&self, number: u16, result: &Result, told: Told) {
         if result.is_err() || told.has_error {
             self.stats.failed(number);
@@ -196,7 +196,7 @@ impl Attendant for Calls {
             return Err(if is_arity { refusals::ARITY } else { refusals::UNKNOWN });
         };
         let engine = gateway.shard.engine.borrow();
-        // Behind these, the client would be answered in another way.
+        // These would change how the client's replies are delivered.
         let changes_client =
             entry.has(Flags::PUBSUB) || matches!(entry.command.spec.name, "monitor" | "multi");
         if entry.has(Flags::NOSCRIPT) && (changes_client || !engine.settings().scripts_call_all) {
@@ -208,13 +208,13 @@ impl Attendant for Calls {
         }
         drop(engine);
         let handler = entry.handler.ok_or(refusals::NOT_ALLOWED)?;
-        // Nothing waits in a script, as in a transaction.
+        // As in a transaction, commands must not block.
         let (outside, mark) = (session.in_exec.replace(true), reply.mark());
         let outcome = handler(&mut NodeCx { gateway: &gateway, session: &session }, args, reply);
         session.in_exec.set(outside);
         match outcome? {
             Outcome::Done | Outcome::Pushed => {
-                // Such as CLIENT REPLY OFF.
+                // Some commands, such as `CLIENT REPLY OFF`, write no reply.
                 if reply.mark() == mark {
                     reply.null();
                 }

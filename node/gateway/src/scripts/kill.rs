@@ -6,10 +6,11 @@ use quoris_resp::Writer;
 use crate::registry::{Handler, NodeCx, Outcome};
 use crate::replies;
 
-/// Container, subcommand, and what runs it.
+/// Container name, subcommand name and handler.
 pub(crate) type Part = (&'static str, &'static str, Handler);
 
-/// Subcommands that the engine declares and the node runs, since it knows what is going on.
+/// Subcommands that the engine declares but the node handles, because only it knows the running
+/// script.
 pub(crate) const PARTS: &[Part] = &[
     ("script", "kill", kill_script),
     ("function", "kill", kill_function),
@@ -26,7 +27,8 @@ fn kill_function(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Re
     kill(cx, reply, true)
 }
 
-/// Scripts that write are over before anybody can ask.
+/// Only read-only scripts can be killed. Writing scripts never yield, so they finish before this
+/// runs.
 fn kill(cx: &NodeCx<'_>, reply: &mut Writer<'_>, functions: bool) -> Result<Outcome> {
     let scripts = &cx.gateway.scripts;
     let running = scripts.running.get().ok_or(NOT_BUSY)?;

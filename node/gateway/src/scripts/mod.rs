@@ -1,24 +1,22 @@
-//! Scripts that only read and run for long.
+//! Time-sliced execution of long read-only scripts.
 //!
-//! A script that may write runs in an entry, on every replica, and ends when its budget of
-//! instructions is used up. One that only reads concerns nobody but its client and this node. It
-//! runs on a fiber: after a few milliseconds it pauses, the node does what else there is to do, and
-//! goes on with it.
+//! A script that may write runs inside a log entry on every replica and is aborted when it exhausts
+//! its instruction budget. A read-only script affects only its client and this node. It runs on a
+//! fiber and yields every few milliseconds, so that the node can do other work.
 //!
 //! ```text
-//! EVAL_RO ──► first slice ──► its reply                                  nearly always
-//!                         └─► Hold::Later ──► slice ──► slice ──► its reply
-//! meanwhile   other clients wait (Hold::Script), and after busy-reply-threshold get -BUSY;
-//!             SCRIPT KILL ends it; heartbeats go out; no entry is applied
+//! EVAL_RO ──► first slice ──► reply                                      almost always
+//!                         └─► parked ──► slice ──► slice ──► reply
+//! meanwhile   other clients are parked, and get -BUSY after busy-reply-threshold;
+//!             SCRIPT KILL aborts it; heartbeats are sent; no entry is applied
 //! ```
 //!
-//! All that a script reads is one state, that of the moment when it began. So entries wait to be
-//! applied until it has ended, and what it answers was true at that moment, which lies between its
-//! request and its reply: it stays a linearizable read, whoever leads by the time of the reply. A
-//! node whose leadership begins or ends has entries to apply and does not let them wait: it ends the
-//! script.
+//! A script reads a single state, the one at its start, so entries are not applied until it ends.
+//! Its result was true at that moment, which lies between the request and the reply. It is
+//! therefore a linearizable read, whichever node leads when the reply is sent. A node that gains or
+//! loses leadership has entries to apply and aborts the script instead of delaying them.
 //!
-//! The time after which others get `-BUSY` is this node's own, and nothing in the log depends on it.
+//! The `-BUSY` threshold is local to this node; nothing in the log depends on it.
 
 mod attend;
 mod kill;
@@ -42,36 +40,37 @@ use crate::gateway::Gateway;
 use crate::registry::Registry;
 use crate::replies;
 
-/// How long a script runs before the node looks after everything else.
+/// How long a script runs before it yields.
 const SLICE: Duration = Duration::from_millis(5);
-/// The same in instructions, for where time stands still while the node runs.
+/// The slice limit in instructions, for the simulation, where time stands still while the node
+/// runs.
 const SLICE_STEPS: u64 = 1_000_000;
 
-/// The script that runs for long, if there is one.
+/// The state of the long-running script, if there is one.
 pub(crate) struct Scripts {
     pauses: Rc<Pauses>,
     slice_began: Rc<Cell<Instant>>,
     running: Cell<Option<Running>>,
-    /// How it was called.
+    /// The command that started it.
     words: RefCell<Vec<Vec<u8>>>,
-    /// Who waits to apply entries.
+    /// Waker of the task that is waiting to apply entries.
     applier: RefCell<Option<Waker>>,
-    /// What scripts have to do with the node.
+    /// Callbacks from scripts into the node.
     pub(crate) calls: Rc<Calls>,
 }
 
-/// Lets an engine run scripts that no node stands around.
+/// Equips a standalone engine, outside any node, to run scripts.
 pub fn host_scripts(engine: &mut Engine) {
     let registry = Registry::new(crate::commands::FAMILIES);
     Scripts::new(Weak::new()).attach(engine, registry.catalogue());
 }
 
-/// A script that has paused.
+/// A script that has yielded.
 #[derive(Clone, Copy)]
 struct Running {
     began: Instant,
     is_function: bool,
-    /// It was ended because leadership changes hands.
+    /// It was aborted because of a leadership change.
     is_called_off: bool,
 }
 
@@ -91,14 +90,14 @@ impl Scripts {
         }
     }
 
-    /// Has an engine run its scripts here.
+    /// Installs the Lua host, the command catalog and the hooks in an engine.
     pub(crate) fn attach(&self, engine: &mut Engine, catalogue: &Rc<Catalogue>) {
         engine.set_catalogue(Rc::clone(catalogue));
         engine.set_script_host(Box::new(LuaHost::with_pauses(&self.pauses)));
         engine.set_attendant(self.calls.clone());
     }
 
-    /// Whether a script has paused that is to go on.
+    /// Whether a script has yielded and not finished yet.
     #[inline]
     pub(crate) fn is_running(&self) -> bool {
         self.running.get().is_some()
@@ -113,7 +112,7 @@ impl Scripts {
         Poll::Pending
     }
 
-    /// Ends the script that runs, if there is one, because this node begins or ceases to lead.
+    /// Aborts the running script, if any, because this node gained or lost leadership.
     pub(crate) fn end_for_leadership(&self) {
         if let Some(running) = self.running.get() {
             self.running.set(Some(Running { is_called_off: true, ..running }));
@@ -126,7 +125,8 @@ impl Scripts {
         self.running.set(Some(Running { began, is_function, is_called_off: false }));
     }
 
-    /// The script has ended. True if its reply does not count.
+    /// Marks the script as finished. Returns `true` if it was aborted, so that its reply must be
+    /// discarded.
     fn end(&self) -> bool {
         if let Some(applier) = self.applier.take() {
             applier.wake();
@@ -136,7 +136,7 @@ impl Scripts {
 }
 
 impl Gateway {
-    /// What commands are answered with while a script runs: nothing yet if it has not run for long.
+    /// Returns the `BUSY` error if a script has been running for longer than the threshold.
     pub(crate) fn busy(&self, now: Instant) -> Option<CommandError> {
         let running = self.scripts.running.get()?;
         let threshold = self.busy_threshold()?;
@@ -144,20 +144,20 @@ impl Gateway {
         is_long.then(|| replies::busy(running.is_function))
     }
 
-    /// The same for one who does not wait longer than that.
+    /// Like `busy`, but also returns the error once `deadline` has passed.
     pub(crate) fn busy_since(&self, deadline: Instant) -> Option<CommandError> {
         let (now, running) = (Instant::now(), self.scripts.running.get()?);
         let is_over = now >= deadline;
         self.busy(now).or_else(|| is_over.then(|| replies::busy(running.is_function)))
     }
 
-    /// After how long a running script is reported as busy; never if that is 0.
+    /// Returns `busy-reply-threshold`, or `None` if it is 0.
     fn busy_threshold(&self) -> Option<Duration> {
         let threshold = self.config.borrow().busy_reply_threshold();
         (!threshold.is_zero()).then_some(threshold)
     }
 
-    /// Whether a script runs that has been made to pause.
+    /// Whether a script has yielded and not finished yet.
     pub fn is_running_script(&self) -> bool {
         self.scripts.is_running()
     }

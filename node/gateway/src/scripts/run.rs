@@ -1,4 +1,4 @@
-//! Runs a script in slices.
+//! Runs a read-only script, in time slices if it takes long.
 
 use std::rc::Rc;
 
@@ -17,25 +17,23 @@ use crate::registry::Entry;
 use crate::replies;
 use crate::session::Session;
 
-/// What a command runs as that only reads.
+/// The read-only variant of a scripting command, and why it is used.
 #[derive(Clone, Copy)]
 pub(crate) struct AsRead {
     pub(crate) command: &'static Command,
     pub(crate) because: ReadsBecause,
 }
 
-/// A script as it was called, to be run on a stack of its own.
+/// An owned copy of a script invocation, to be run on a fiber.
 pub(crate) struct Call {
     bytes: Vec<u8>,
     spans: Vec<Span>,
     at: ReadAt,
     number: u16,
-    /// What it runs as.
     as_read: AsRead,
 }
 
 impl Call {
-    /// A request, and what it runs as.
     pub(crate) fn new(args: &Args<'_>, entry: &Entry, as_read: AsRead, at: ReadAt) -> Self {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         for word in args.from(0) {
@@ -50,27 +48,25 @@ impl Call {
     }
 }
 
-/// What a script said, and how it went.
+/// The reply and result of a finished script.
 pub(crate) struct Said {
     pub(crate) reply: Vec<u8>,
     pub(crate) result: Result,
-    /// What is known of its errors.
     pub(crate) told: Told,
-    /// The keys that it has read, for a client that caches them.
+    /// The keys that it read, for client tracking.
     pub(crate) keys: Vec<Vec<u8>>,
 }
 
-/// How a script began.
+/// The state of a script after its first slice.
 pub(crate) enum Started {
-    /// It has ended already.
     Ended(Said),
-    /// It goes on; this completes when it has ended and been answered.
+    /// The script yielded. The future completes once it has finished and its reply is written.
     GoesOn(LocalBoxFuture<'static, Result>),
 }
 
 impl Gateway {
-    /// Runs a script that only reads to its end: among other things that happen at once, it cannot
-    /// pause.
+    /// Runs a read-only script to completion without yielding, as is required inside a transaction
+    /// or log entry.
     pub(crate) fn read_script(
         self: &Rc<Self>,
         session: &Rc<Session>,
@@ -91,8 +87,8 @@ impl Gateway {
         self.remember_script_reads(session, &keys);
     }
 
-    /// Runs a script that only reads, and does not wait for it longer than a slice. The caller has
-    /// made sure that no other one runs.
+    /// Starts a read-only script and runs it for at most one slice. The caller must ensure that no
+    /// other script is running.
     pub(crate) fn start_script(
         self: &Rc<Self>,
         session: &Rc<Session>,
@@ -104,7 +100,7 @@ impl Gateway {
         let mut fiber = match Fiber::start(&self.scripts.pauses, work) {
             Ok(fiber) => fiber,
             Err(error) => {
-                let text = format!("ERR no memory for the stack of a script: {error}");
+                let text = format!("ERR failed to allocate the script's stack: {error}");
                 let result = Err(CommandError::text(text));
                 let (reply, keys, told) = (Vec::new(), Vec::new(), Told::default());
                 return Started::Ended(Said { reply, result, told, keys });
@@ -122,7 +118,7 @@ impl Gateway {
         Started::GoesOn(Box::pin(finish(running, Rc::clone(session), call, now)))
     }
 
-    /// Those that wait meanwhile are told that it takes long as soon as it does.
+    /// Unparks the waiting clients at the busy threshold, so that they get `BUSY`.
     fn release_when_busy(self: &Rc<Self>, began: Instant) {
         let Some(threshold) = self.busy_threshold() else { return };
         let gateway = Rc::downgrade(self);
@@ -135,7 +131,7 @@ impl Gateway {
     }
 }
 
-/// What runs on the fiber.
+/// Returns the closure that runs on the fiber.
 fn work(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,
@@ -155,7 +151,7 @@ fn work(
     }
 }
 
-/// A script that has paused. Whatever becomes of it, the others go on when it is gone.
+/// A script that has yielded. Dropping it also unparks the waiting clients.
 struct LongScript {
     gateway: Rc<Gateway>,
     fiber: Option<Fiber<Said>>,
@@ -163,7 +159,7 @@ struct LongScript {
 
 impl LongScript {
     async fn outcome(&mut self) -> Said {
-        let fiber = self.fiber.as_mut().expect("it goes only when this is dropped");
+        let fiber = self.fiber.as_mut().expect("the fiber exists until the script ends");
         loop {
             tokio::task::yield_now().await;
             self.gateway.scripts.slice_began.set(Instant::now());
@@ -174,7 +170,7 @@ impl LongScript {
     }
 
     fn end(&mut self) -> bool {
-        // What it holds of the engine goes first.
+        // Drop the fiber first, because it borrows the engine.
         self.fiber = None;
         let is_called_off = self.gateway.scripts.end();
         self.gateway.waits.resume_after_script();
@@ -190,7 +186,7 @@ impl Drop for LongScript {
     }
 }
 
-/// Runs a script to its end and answers its client.
+/// Runs the remaining slices and replies to the client.
 async fn finish(
     mut script: LongScript,
     session: Rc<Session>,

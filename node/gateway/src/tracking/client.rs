@@ -1,40 +1,39 @@
-//! What a client has asked for with `CLIENT TRACKING`.
+//! A client's `CLIENT TRACKING` settings.
 
 use std::collections::BTreeSet;
 
-/// Of which keys a client is told.
+/// Which keys are tracked for a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Those that it reads.
+    /// All keys that it reads.
     #[default]
     All,
-    /// Those that it reads with a command behind `CLIENT CACHING YES`.
+    /// Keys read by the command after `CLIENT CACHING YES`.
     OptIn,
-    /// Those that it reads, but not with a command behind `CLIENT CACHING NO`.
+    /// All keys that it reads, except by the command after `CLIENT CACHING NO`.
     OptOut,
-    /// All that begin with its prefixes.
+    /// All keys that start with one of its prefixes.
     Broadcast,
 }
 
-/// A client that is told of changes.
+/// The tracking state of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Track {
-    /// Of which keys it is told.
     pub(crate) mode: Mode,
-    /// It is not told of its own changes.
+    /// `NOLOOP`: no invalidations for its own writes.
     pub(crate) skips_own: bool,
-    /// Who is told in its place; 0 for nobody.
+    /// The ID of the client that receives its invalidations; 0 for itself.
     pub(crate) redirect: u64,
-    /// The client that should be told in its place is gone.
+    /// The redirect target has disconnected.
     pub(crate) is_broken: bool,
-    /// `CLIENT CACHING`: the next command is an exception.
+    /// `CLIENT CACHING` was sent for the next command.
     pub(crate) is_asked: bool,
-    /// In broadcasting mode, how the keys begin.
+    /// The prefixes for broadcast mode.
     pub(crate) prefixes: BTreeSet<Vec<u8>>,
 }
 
 impl Track {
-    /// Whether the client is told of what its present command reads.
+    /// Whether the keys read by the current command are tracked.
     pub(crate) fn caches(&self) -> bool {
         match self.mode {
             Mode::All => true,
@@ -45,7 +44,7 @@ impl Track {
     }
 }
 
-/// What `CLIENT TRACKING ON` asks for.
+/// The validated options of `CLIENT TRACKING ON`.
 #[derive(Debug, Default)]
 pub(crate) struct Options {
     pub(crate) mode: Mode,

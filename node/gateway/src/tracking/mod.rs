@@ -1,18 +1,18 @@
-//! Client-side caching: clients that keep what they have read are told when it is out of date.
+//! Client-side caching (`CLIENT TRACKING`): sends invalidations for keys that clients have cached.
 //!
-//! In the default mode the node remembers who has read which key ([`table`]), and tells them once
-//! when the key is touched: whoever reads it again is told again. In broadcasting mode it remembers
-//! nothing but prefixes, and tells of every key that begins with one ([`prefixes`]).
+//! In the default mode the node records which clients read each key ([`table`]) and sends one
+//! invalidation when the key is modified. Reading the key again re-registers the client. In
+//! broadcast mode it records only prefixes and invalidates every matching key ([`prefixes`]).
 //!
-//! What touches a key shows in the effects of entries, expiry and eviction included. So all nodes
-//! of a shard can tell their own clients, and those that read from a follower hear of a change when
-//! that follower has applied it: what they hold is never newer than what they could read.
+//! Modifications, including expiry and eviction, are effects of log entries. Every replica of a
+//! shard can therefore invalidate for its own clients. A client that reads from a follower is
+//! notified when that follower applies the change, which is also when it could first read the new
+//! value.
 //!
-//! A node that ceases to lead, or starts again from a snapshot, cannot say any more what has
-//! changed when. It tells its clients to forget everything.
+//! A node that loses leadership or restores a snapshot can no longer tell what changed when, so it
+//! invalidates all keys for its clients.
 //!
-//! Invariant: a client is remembered by its number only, and what is remembered of one that is
-//! gone has no effect.
+//! Invariant: clients are recorded only by ID, and entries for disconnected clients have no effect.
 
 mod client;
 mod prefixes;
@@ -33,66 +33,69 @@ use crate::gateway::{Audience, Gateway};
 use crate::observe::Ran;
 use crate::session::{Ending, Session};
 
-/// Who is told of what.
+/// The node's client tracking state.
 #[derive(Default)]
 pub(crate) struct Tracking {
     clients: Cell<usize>,
     table: RefCell<Table>,
     prefixes: RefCell<Prefixes>,
-    /// How many effects the entry that is being applied had when its present item began.
+    /// While an entry is applied: the number of effects that it had produced before the current
+    /// item.
     at: Cell<Option<usize>>,
-    /// What has been read while it was being applied, and at which of its effects: what it changed
-    /// before does not concern the reader.
+    /// Reads made while the entry is applied, each with its effect position. Earlier effects of the
+    /// entry must not invalidate them.
     entry_reads: RefCell<VecDeque<(usize, Vec<u8>, u64)>>,
 }
 
-/// Which clients made the changes of an entry: up to which effect each, in their order.
+/// The clients that caused an entry's effects, in order: the end of each one's effect range, and
+/// its ID.
 pub(crate) type Writers = Vec<(usize, u64)>;
 
 impl Tracking {
-    /// An item of an entry begins to run, behind so many effects. Whoever reads until the entry has
-    /// been applied reads what the entry has made by then.
+    /// Marks the start of an item, after `effects` effects of the entry. Its reads already see
+    /// those changes.
     pub(crate) fn begin_item(&self, effects: usize) {
         self.at.set(Some(effects));
     }
 
-    /// All items of the entry have run.
+    /// Marks the end of the entry's items.
     pub(crate) fn end_items(&self) {
         self.at.set(None);
     }
 
-    /// Whether anybody wants to be told.
+    /// Whether any client has tracking enabled.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.clients.get() > 0
     }
 
-    /// How many clients want to be told.
+    /// Returns the number of clients with tracking enabled.
     pub(crate) fn clients(&self) -> usize {
         self.clients.get()
     }
 
-    /// How many keys are remembered.
+    /// Returns the number of keys in the tracking table.
     pub(crate) fn keys(&self) -> usize {
         self.table.borrow().len()
     }
 
-    /// How many clients are remembered, once for each key.
+    /// Returns the number of key and client pairs in the tracking table.
     pub(crate) fn items(&self) -> usize {
         self.table.borrow().items()
     }
 
-    /// How many prefixes are told of.
+    /// Returns the number of broadcast prefixes.
     pub(crate) fn prefixes(&self) -> usize {
         self.prefixes.borrow().len()
     }
 }
 
 impl Gateway {
-    /// Begins to tell a client of changes, or changes how. The caller has checked the options.
+    /// Enables tracking for a client or updates its options, which the caller has validated.
     pub(crate) fn start_tracking(&self, session: &Session, options: Options) {
         if session.ending() == Ending::Now {
-            // A transaction may run when its client has gone; nobody would end this any more.
+            // A transaction can run after its client has disconnected, and nothing would disable
+            // tracking.
             return;
         }
         let tracking = &self.tracking;
@@ -113,7 +116,6 @@ impl Gateway {
         self.hear_of_touched(Audience::Tracking, true);
     }
 
-    /// Ceases to tell a client of changes.
     pub(crate) fn stop_tracking(&self, session: &Session) {
         let Some(track) = session.tracking.take() else { return };
         session.is_remembered.set(false);
@@ -129,20 +131,20 @@ impl Gateway {
         }
     }
 
-    /// Remembers the keys that a client has read with a command.
+    /// Adds the keys that a command read to the tracking table.
     #[cold]
     pub(crate) fn remember_read(&self, ran: &Ran<'_>) {
         if ran.entry.container == Some("client") {
-            // CLIENT CACHING is about the command behind it.
+            // `CLIENT CACHING` applies to the next command, so it must not reset the flag itself.
             return;
         }
         let mut place = ran.session.tracking.borrow_mut();
         let Some(track) = &mut *place else { return };
         let caches = track.caches();
-        // Before a transaction, it is about all of that.
+        // `CLIENT CACHING` before `MULTI` applies to the whole transaction.
         track.is_asked &= ran.session.is_in_multi() || ran.session.in_exec.get();
         drop(place);
-        // What a script has read is known better than from its declared keys.
+        // For scripts, the keys actually read are tracked instead of the declared ones.
         let names_keys = ran.entry.as_read.is_none();
         if !caches || !names_keys || !matches!(ran.entry.command.run, Run::Read(_)) {
             return;
@@ -153,8 +155,8 @@ impl Gateway {
         });
     }
 
-    /// Remembers the keys that a client's script has read. Its own end is yet to be
-    /// [observed](Gateway::observed).
+    /// Adds the keys that a script read to the tracking table. Call it before
+    /// [`Gateway::after_command`], which resets `CLIENT CACHING`.
     #[cold]
     pub(crate) fn remember_script_reads(&self, session: &Session, keys: &[Vec<u8>]) {
         if session.tracking.borrow().as_ref().is_some_and(|track| track.caches()) {
@@ -171,7 +173,7 @@ impl Gateway {
         self.trim_tracked();
     }
 
-    /// Forgets who has read what beyond `tracking-table-max-keys`, and tells them.
+    /// Evicts and invalidates keys until the table fits `tracking-table-max-keys`.
     pub(crate) fn trim_tracked(&self) {
         let keys_max = self.config.borrow().tracking_table_max_keys();
         while keys_max > 0 && self.tracking.keys() > keys_max {
@@ -181,14 +183,14 @@ impl Gateway {
         }
     }
 
-    /// A command has found keys whose time is over, and nobody looks for these: their readers are told,
-    /// as they would be if it had deleted them.
+    /// Invalidates a command's expired keys while active expiry is disabled, as if the command had
+    /// deleted them.
     #[cold]
     pub(crate) fn invalidate_expired(&self, ran: &Ran<'_>) {
         let now_ms = self.shard.now_ms();
         ran.entry.each_key(&ran.args, |word| {
             let key = ran.args.get(word);
-            // While an entry is applied, there is no saying what is there by now.
+            // The engine is borrowed while an entry is applied, so the key cannot be checked.
             let state =
                 self.shard.engine.try_borrow().map(|engine| engine.key_state(ran.db, key, now_ms));
             if matches!(state, Ok(KeyState::Expired)) {
@@ -199,7 +201,7 @@ impl Gateway {
         });
     }
 
-    /// Tells clients of what an entry has changed.
+    /// Sends the invalidations for an entry's effects.
     pub(crate) fn invalidate(&self, effects: &[Effect], writers: &Writers) {
         let mut writers = writers.iter().peekable();
         for (at, effect) in effects.iter().enumerate() {
@@ -220,7 +222,7 @@ impl Gateway {
         self.broadcast();
     }
 
-    /// Remembers what was read before an effect of the entry that has been applied.
+    /// Tracks the reads that the entry made before its effect number `effect`.
     fn remember_entry_reads(&self, effect: usize) {
         loop {
             let next =
@@ -230,7 +232,7 @@ impl Gateway {
         }
     }
 
-    /// Tells all clients to forget everything.
+    /// Invalidates all keys for every tracking client.
     pub(crate) fn invalidate_all(&self) {
         if !self.tracking.is_on() {
             return;

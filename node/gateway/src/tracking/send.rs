@@ -1,4 +1,4 @@
-//! The messages that tell a client what to forget.
+//! Delivery of invalidation messages.
 
 use std::rc::Rc;
 
@@ -7,10 +7,10 @@ use quoris_resp::{Protocol, Writer};
 use crate::gateway::Gateway;
 use crate::session::{Ending, Session};
 
-/// The channel on which clients that speak RESP2 listen for others.
+/// The channel on which a RESP2 redirect target receives invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// What is out of date.
+/// The keys to invalidate.
 pub(super) enum Stale<'a> {
     Keys(&'a [&'a [u8]]),
     Everything,
@@ -28,11 +28,11 @@ impl Stale<'_> {
     }
 }
 
-/// Tells a client, or the one that it has named in its place.
+/// Sends an invalidation to a client or to its redirect target.
 pub(super) fn tell(gateway: &Gateway, session: &Rc<Session>, stale: &Stale<'_>) {
     let redirect = session.tracking.borrow().as_ref().map_or(0, |track| track.redirect);
     if redirect == 0 {
-        // In RESP2 there is no way to tell it on its own connection.
+        // RESP2 has no push messages, so it needs a redirect.
         if session.protocol.get() == Protocol::Resp3 {
             push(gateway, session, stale);
         }
@@ -60,7 +60,7 @@ fn push(gateway: &Gateway, session: &Rc<Session>, stale: &Stale<'_>) {
     });
 }
 
-/// The client that was to be told is gone: what this one caches is good for nothing any more.
+/// Reports that the redirect target has disconnected, so the client can no longer trust its cache.
 fn complain(gateway: &Gateway, session: &Rc<Session>, redirect: u64) {
     if let Some(track) = &mut *session.tracking.borrow_mut() {
         track.is_broken = true;

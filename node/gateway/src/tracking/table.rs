@@ -1,4 +1,4 @@
-//! Who has read which key. Databases are not told apart, as in Redis: clients cache by key.
+//! The tracking table: which clients have read each key. As in Redis, it ignores databases.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -8,22 +8,20 @@ use std::ops::Bound;
 pub(super) struct Table {
     readers: BTreeMap<Box<[u8]>, Vec<u64>>,
     items: usize,
-    /// Behind which key the next is looked for that has to make room.
+    /// The last evicted key. Eviction continues after it, round-robin.
     hand: Vec<u8>,
 }
 
 impl Table {
-    /// How many keys there are.
     pub(super) fn len(&self) -> usize {
         self.readers.len()
     }
 
-    /// How many readers there are of all keys.
+    /// Returns the number of key and client pairs.
     pub(super) fn items(&self) -> usize {
         self.items
     }
 
-    /// A client has read a key.
     pub(super) fn remember(&mut self, key: &[u8], client: u64) {
         if let Some(readers) = self.readers.get_mut(key) {
             if let Err(at) = readers.binary_search(&client) {
@@ -36,14 +34,14 @@ impl Table {
         self.items += 1;
     }
 
-    /// Takes out who has read a key.
+    /// Removes a key and returns its readers.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Vec<u64>> {
         let readers = self.readers.remove(key)?;
         self.items -= readers.len();
         Some(readers)
     }
 
-    /// Takes out some key, another each time.
+    /// Removes the next key in round-robin order and returns it with its readers.
     pub(super) fn take_any(&mut self) -> Option<(Vec<u8>, Vec<u64>)> {
         let behind = (Bound::Excluded(&self.hand[..]), Bound::Unbounded);
         let mut rest = self.readers.range::<[u8], _>(behind);

@@ -1,5 +1,5 @@
-//! The declarations, and what they do outside a transaction. Inside one, `EXEC` is the
-//! dispatcher's: it has to decide where to run.
+//! Declarations and handlers of the transaction commands. Inside `MULTI`, the dispatcher handles
+//! `EXEC` itself, because it has to route it.
 
 use quoris_engine::spec::{Flags, Group, KeyAccess, Spec, key};
 use quoris_engine::{Args, Result};
@@ -16,7 +16,7 @@ const FAST: Flags = ALWAYS.or(Flags::FAST).or(Flags::ALLOW_BUSY);
 
 /// DISCARD
 const DISCARD: NodeCommand = NodeCommand::new(
-    Spec::new("discard", Group::Transactions, "2.0.0", "Forgets the queued commands.")
+    Spec::new("discard", Group::Transactions, "2.0.0", "Discards the queued commands.")
         .complexity("O(N), when N is the number of queued commands")
         .flags(FAST),
     discard,
@@ -33,20 +33,20 @@ const EXEC: NodeCommand = NodeCommand::new(
 
 /// MULTI
 const MULTI: NodeCommand = NodeCommand::new(
-    Spec::new("multi", Group::Transactions, "1.2.0", "Begins to queue commands.").flags(FAST),
+    Spec::new("multi", Group::Transactions, "1.2.0", "Starts a transaction.").flags(FAST),
     multi,
 );
 
 /// UNWATCH
 const UNWATCH: NodeCommand = NodeCommand::new(
-    Spec::new("unwatch", Group::Transactions, "2.2.0", "Forgets about the watched keys.")
+    Spec::new("unwatch", Group::Transactions, "2.2.0", "Stops watching all keys.")
         .flags(FAST),
     unwatch,
 );
 
 /// WATCH key [key ...]
 const WATCH: NodeCommand = NodeCommand::new(
-    Spec::new("watch", Group::Transactions, "2.2.0", "Lets EXEC fail if one of the keys changes.")
+    Spec::new("watch", Group::Transactions, "2.2.0", "Aborts the next transaction if one of the keys changes.")
         .args(&[key("key").multiple().access(KeyAccess::PEEK)])
         .complexity("O(1) for every key.")
         .flags(FAST),

@@ -1,8 +1,8 @@
-//! What an `EXEC` can ask of keys before it runs: `IFEQ`, `IFNE`, `NX` and `XX`. The rules are those
-//! of Valkey 9.2.
+//! Conditions on `EXEC`: `IFEQ`, `IFNE`, `NX` and `XX`, as in Valkey 9.2.
 //!
-//! The leader judges, as for watched keys: by the applied state, once nothing is under way that may
-//! change one of the keys. So what held when the transaction was proposed holds when it is applied.
+//! As for watched keys, the leader evaluates them against the applied state once no write in flight
+//! can change their keys. A condition that held at the proposal therefore still holds when the
+//! entry is applied.
 
 use quoris_engine::spec::{Arg, block, key, one_of, string};
 use quoris_engine::{Args, CommandError, Engine, KeyState, Result, Slot};
@@ -24,11 +24,11 @@ pub(super) const CONDITIONS: Arg = one_of(
 .optional()
 .multiple();
 
-/// What all the conditions of an `EXEC` are about.
+/// The conditions of one `EXEC`.
 #[derive(Debug, Default)]
 pub(crate) struct Conditions {
     keys: Vec<WatchedKey>,
-    /// For each key, what it has to be.
+    /// The condition on the key with the same index.
     wanted: Vec<Wanted>,
 }
 
@@ -41,10 +41,10 @@ enum Wanted {
 }
 
 impl Conditions {
-    /// Reads the words behind `EXEC`, which are about keys of a database.
+    /// Parses the arguments of `EXEC`. The keys refer to database `db`.
     ///
     /// # Errors
-    /// That they are no conditions.
+    /// Fails on invalid syntax.
     pub(crate) fn parse(args: &Args<'_>, db: u16) -> Result<Conditions> {
         let mut conditions = Conditions::default();
         let mut words = args.from(1);
@@ -64,17 +64,14 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// Whether there are none.
     pub(crate) fn are_none(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// The keys that they are about.
     pub(crate) fn keys(&self) -> &[WatchedKey] {
         &self.keys
     }
 
-    /// The slots of the keys.
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
         self.keys.iter().map(|watched| Slot::of_key(&watched.key))
     }
@@ -86,10 +83,10 @@ impl Conditions {
         })
     }
 
-    /// Whether all of them hold at a time, and whether a key will expire.
+    /// Returns whether all conditions hold at `now_ms`, and whether any of the keys has a TTL.
     ///
     /// # Errors
-    /// `WRONGTYPE`, where a string is wanted.
+    /// `WRONGTYPE` if `IFEQ` or `IFNE` names a key that is not a string.
     pub(crate) fn hold(&self, engine: &Engine, now_ms: u64) -> Result<(bool, bool)> {
         let (mut hold, mut expire) = (true, false);
         for (watched, wanted) in self.keys.iter().zip(&self.wanted) {

@@ -1,4 +1,4 @@
-//! A command of the node that runs in its place inside a transaction.
+//! Runs a node command inside a transaction.
 
 use std::rc::Rc;
 
@@ -10,10 +10,10 @@ use crate::registry::{Entry, NodeCx, Outcome};
 use crate::replies;
 use crate::session::Session;
 
-/// Runs it and appends its reply. Nobody may have borrowed the engine.
+/// Runs the command and appends its reply. The engine must not be borrowed.
 ///
-/// What would answer later, or needs an entry of its own, cannot be part of something that happens
-/// all at once, and is refused.
+/// A command that replies asynchronously or needs its own log entry cannot be atomic with the
+/// transaction, and is rejected.
 pub(crate) fn run_node(
     gateway: &Rc<Gateway>,
     session: &Rc<Session>,

@@ -1,14 +1,12 @@
 //! Transactions: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 //!
-//! A session that has said `MULTI` collects its commands in a [`Transaction`]. Each is checked when
-//! it arrives, as if it were to run at once: whether it exists, has enough words, may be called, has
-//! its keys in one slot of this shard. A command that is refused is answered with the error, and
-//! `EXEC` will fail.
+//! After `MULTI`, a session queues its commands in a [`Transaction`]. Each is checked on arrival as
+//! if it were about to run: existence, arity, permissions, and keys in one slot of this shard. A
+//! rejected command gets its error immediately and makes `EXEC` fail.
 //!
-//! `EXEC` puts all of them into the turn's batch together, so that they lie in one entry of the log
-//! with nothing between them. What only reads, and what the node runs itself, takes its turn while
-//! the entry is applied, without being part of it; a transaction that writes nothing needs no entry
-//! and runs at once, like a read.
+//! `EXEC` adds all commands to the open batch together, so they are contiguous in one log entry.
+//! Reads and node commands run in order while the entry is applied, but are not logged. A
+//! transaction without writes needs no entry and runs immediately, like a read.
 //!
 //! ```text
 //! payload   … | MULTI | SET a 1 | INCR b | EXEC | …
@@ -17,23 +15,23 @@
 //!
 //! # WATCH
 //!
-//! The decision whether `EXEC` runs is made when it joins a batch. It holds if the batch commits,
-//! because nothing else can get into the leader's log before it. Three things can have happened to
-//! a watched key by then:
+//! The leader decides whether `EXEC` runs when it joins a batch. The decision still holds when the
+//! batch commits, because nothing else can enter the leader's log before it. By then, one of three
+//! things may have happened to a watched key:
 //!
-//! 1. An entry that changed it *has been applied*: its effects mark the watcher, see [`Watches`].
-//! 2. A write to it is *under way*: in a batch that has been proposed, or in the turn's. Whether
-//!    it changes the key shows when it is applied, so `EXEC` waits for that. So it does for
-//!    whatever was given up on and may still be applied.
-//! 3. Its *time is over*, or will be before the entry is stamped. A batch with such an `EXEC` is
-//!    therefore stamped with the time at which that was decided, and closed.
+//! 1. An entry that changed it *has been applied*. Its effects mark the watcher: see [`Watches`].
+//! 2. A write to it is *in flight*, in a proposed batch or the open one. Whether it changes the key
+//!    is known only once it is applied, so `EXEC` waits. It also waits for timed-out batches that
+//!    may still be applied.
+//! 3. It *has expired*, or would before the entry is stamped. A batch with such an `EXEC` is
+//!    therefore proposed immediately, stamped with the time of the decision.
 //!
-//! Nothing is known of what another leader does: `EXEC` wants the lease, which a node only has once
-//! it has applied everything that was there when its term began, and losing leadership marks all
-//! watchers.
+//! Another leader's writes are not visible here, so `EXEC` requires the lease. A node holds the
+//! lease only after applying everything that was in the log when its term began, and losing
+//! leadership marks all watchers.
 //!
-//! `EXEC` itself can name conditions about keys, see [`Conditions`]. They are judged at the same
-//! point and for the same reasons, only that no session has to watch anything before.
+//! `EXEC` can also carry [`Conditions`] on keys. They are checked at the same point and by the same
+//! reasoning, without a preceding `WATCH`.
 
 mod commands;
 mod conditions;

@@ -1,4 +1,4 @@
-//! What a session has said since `MULTI`.
+//! The commands that a session has queued since `MULTI`.
 
 use quoris_engine::{Args, Prepared, Slot};
 use quoris_resp::{Span, encode_command};
@@ -7,18 +7,18 @@ use crate::turn::{Kind, Request, spans_of};
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact about the commands")]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent property of the commands")]
 pub(crate) struct Transaction {
     bytes: Vec<u8>,
     spans: Vec<Span>,
     queued: Vec<Queued>,
-    /// What the commands that follow have selected, if one of the queued ones selects anything.
+    /// The database chosen by a queued `SELECT`, which applies to the commands after it.
     pub(crate) selects: Option<u16>,
-    /// `CLIENT PAUSE WRITE` holds one of them back.
+    /// `CLIENT PAUSE WRITE` applies to at least one command.
     pub(crate) is_held: bool,
-    /// One of them needs memory.
+    /// At least one write has the `denyoom` flag.
     pub(crate) needs_room: bool,
-    /// One of them can allocate much more than the size of its request.
+    /// At least one write can allocate much more than the size of its request.
     pub(crate) needs_budget: bool,
     is_doomed: bool,
     writes: bool,
@@ -28,7 +28,6 @@ pub(crate) struct Transaction {
     has_slots: bool,
 }
 
-/// One of them.
 struct Queued {
     number: u16,
     db: u16,
@@ -59,27 +58,26 @@ impl Transaction {
         self.slot = self.slot.or(slot);
     }
 
-    /// A command was refused: `EXEC` will fail.
+    /// Records that a command was rejected, so that `EXEC` fails with `EXECABORT`.
     pub(crate) fn doom(&mut self) {
         self.is_doomed = true;
     }
 
-    /// Whether a command was refused.
     pub(crate) fn is_doomed(&self) -> bool {
         self.is_doomed
     }
 
-    /// Whether a command writes.
+    /// Whether any command writes.
     pub(crate) fn writes(&self) -> bool {
         self.writes
     }
 
-    /// Whether a command reads or writes.
+    /// Whether any command reads or writes the keyspace.
     pub(crate) fn needs_data(&self) -> bool {
         self.writes || self.reads
     }
 
-    /// Whether the node runs a command itself, which may change what the session is to others.
+    /// Whether it contains a node command, which may change the session's state.
     pub(crate) fn asks_node(&self) -> bool {
         self.asks_node
     }
@@ -89,17 +87,16 @@ impl Transaction {
         self.slot
     }
 
-    /// Whether there are keys of different slots.
+    /// Whether its keys are in more than one slot.
     pub(crate) fn has_slots(&self) -> bool {
         self.has_slots
     }
 
-    /// How many commands there are.
     pub(crate) fn len(&self) -> usize {
         self.queued.len()
     }
 
-    /// Bytes that it occupies.
+    /// Returns the memory used by the queued commands.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
             + self.spans.len() * size_of::<Span>()

@@ -1,4 +1,4 @@
-//! Which sessions watch which keys, and what has happened to them.
+//! `WATCH`: the watched keys, and the detection of changes to them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use crate::registry::{Keys, Registry};
 use crate::session::Session;
 use crate::turn::Batch;
 
-/// The keys that are watched, and by whom.
+/// The watchers of each key.
 #[derive(Default)]
 pub(crate) struct Watches {
     by_key: RefCell<BTreeMap<Box<[u8]>, Vec<Watcher>>>,
@@ -22,7 +22,7 @@ struct Watcher {
     session: Rc<Session>,
 }
 
-/// What a session watches.
+/// One session's watched keys, and whether any has changed.
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
     keys: Vec<WatchedKey>,
@@ -35,13 +35,13 @@ pub(crate) struct WatchedKey {
     pub(crate) db: u16,
     pub(crate) key: Box<[u8]>,
     slot: Slot,
-    /// What there was at the time of `WATCH`. Afterwards nothing has changed, or the session would
-    /// have been marked, but that an expired key may have been removed.
+    /// The key's state at `WATCH`. Any later change marks the session, except the removal of an
+    /// already expired key.
     state: KeyState,
 }
 
 impl Watches {
-    /// How many keys are watched.
+    /// Returns the number of watched keys, counted once per database.
     pub(crate) fn len(&self) -> usize {
         let databases = |watchers: &Vec<Watcher>| {
             watchers.iter().map(|watcher| watcher.db).collect::<BTreeSet<u16>>().len()
@@ -62,7 +62,7 @@ impl Watching {
         self.is_changed
     }
 
-    /// Whether the time of a key is over that was there.
+    /// Whether a key that existed at `WATCH` has expired by `now_ms`.
     pub(crate) fn has_expired(&self, engine: &Engine, now_ms: u64) -> bool {
         self.keys.iter().any(|watched| match watched.state {
             KeyState::Live { expire_at_ms: Some(_) } => {
@@ -73,13 +73,12 @@ impl Watching {
         })
     }
 
-    /// Whether one of the keys will expire.
+    /// Whether any of the keys has a TTL.
     pub(crate) fn expires(&self) -> bool {
         let expires = |state| matches!(state, KeyState::Live { expire_at_ms: Some(_) });
         self.keys.iter().any(|watched| expires(watched.state))
     }
 
-    /// The watched keys.
     pub(crate) fn keys(&self) -> &[WatchedKey] {
         &self.keys
     }
@@ -89,8 +88,8 @@ impl Watching {
     }
 }
 
-/// Whether applying a batch may change one of the keys. Which database a command works on is not
-/// looked at, since some work on two.
+/// Whether applying a batch may change one of the keys. Databases are ignored, because some
+/// commands access two.
 pub(crate) fn may_touch(batch: &Batch, registry: &Registry, keys: &[WatchedKey]) -> bool {
     batch.items.iter().filter(|item| item.kind.is_logged()).any(|item| {
         let entry = registry.entry(item.number);
@@ -137,7 +136,7 @@ impl Gateway {
         self.forget_watched(session, &watching.keys);
     }
 
-    /// `DISCARD`, and what else ends a transaction.
+    /// Discards the transaction and unwatches all keys.
     pub(crate) fn leave_transaction(&self, session: &Session) {
         session.transaction.take();
         self.unwatch(session);
@@ -155,7 +154,7 @@ impl Gateway {
         self.hear_of_touched(Audience::Watch, !by_key.is_empty());
     }
 
-    /// An entry has changed a key.
+    /// Marks the watchers of a key that an entry has changed.
     pub(crate) fn watched_key_touched(&self, db: u16, key: &[u8]) {
         let mut changed = Vec::new();
         if let Some(watchers) = self.watches.by_key.borrow().get(key) {
@@ -164,7 +163,7 @@ impl Gateway {
                 let watched = watching.as_mut().and_then(|watching| watching.find(db, key));
                 let Some(watched) = watched else { continue };
                 if watched.state == KeyState::Expired {
-                    // It was not there for the client, and this is its removal.
+                    // The client already saw the key as missing, and this only removes it.
                     watched.state = KeyState::Missing;
                 } else {
                     changed.push(Rc::clone(&watcher.session));
@@ -174,7 +173,7 @@ impl Gateway {
         changed.iter().for_each(|session| self.mark_changed(session));
     }
 
-    /// An entry has emptied or exchanged databases: `None` stands for all.
+    /// Marks the watchers affected by a flush or swap of `db`, or of all databases if it is `None`.
     pub(crate) fn watched_databases_flushed(&self, db: Option<u16>) {
         let engine = self.shard.engine.borrow();
         let changed = self.watchers(|session| {
@@ -191,7 +190,7 @@ impl Gateway {
         changed.iter().for_each(|session| self.mark_changed(session));
     }
 
-    /// What happens to the keys of these slots is not known here any more.
+    /// Marks the watchers of keys in slots that have migrated away.
     pub(crate) fn watched_slots_left(&self, slots: &quoris_engine::SlotSet) {
         let changed = self.watchers(|session| {
             let watching = session.watching.borrow();
@@ -201,7 +200,7 @@ impl Gateway {
         changed.iter().for_each(|session| self.mark_changed(session));
     }
 
-    /// Nobody knows what has happened to any key.
+    /// Marks all watchers, when changes may have been missed.
     pub(crate) fn all_watched_changed(&self) {
         self.watchers(|_| true).iter().for_each(|session| self.mark_changed(session));
     }
@@ -214,7 +213,7 @@ impl Gateway {
         meant.map(|watcher| Rc::clone(&watcher.session)).collect()
     }
 
-    /// The session's EXEC will fail; until then there is nothing left to watch.
+    /// Makes the session's `EXEC` fail and removes it from the watch table.
     fn mark_changed(&self, session: &Session) {
         let keys = match &mut *session.watching.borrow_mut() {
             Some(watching) => {

@@ -1,17 +1,18 @@
-//! The writes of all connections of one turn of the loop, which become one entry of the log.
+//! A batch: the writes of all connections in one event loop iteration, which become one log entry.
 //!
 //! ```text
-//! payload   SET a 1 | INCR b | SELECT 3 | SET c 2          what goes into the log
-//! riders    GET a                                          reads that follow a write of their
-//!                                                          own connection; not replicated
-//! items     SET a 1   GET a   INCR b   SET c 2             in the order in which they run
-//! shares    └ session 7 ────┘ └ session 9 ───┘             whose replies they are
+//! payload          SET a 1 | INCR b | SELECT 3 | SET c 2    the log entry
+//! pipelined_reads  GET a                                    reads that follow a write on the
+//!                                                           same connection; not replicated
+//! items            SET a 1   GET a   INCR b   SET c 2       execution order
+//! client_ranges    └ session 7 ────┘ └ session 9 ───┘       who gets the replies
 //! ```
 //!
-//! A transaction joins as a whole: an item for EXEC, and behind it the items that it counts. In
-//! the payload its writes stand between `MULTI` and `EXEC`, for whoever reads the log.
+//! A transaction joins as a whole: one item for `EXEC`, followed by the items that it counts. In
+//! the payload, its writes are enclosed in `MULTI` and `EXEC` for readers of the log.
 //!
-//! The places of all arguments are kept, so that applying the entry here does not parse it again.
+//! The offsets of all arguments are kept, so the proposer does not parse the entry again to apply
+//! it.
 
 mod pending;
 
@@ -30,37 +31,37 @@ use crate::session::Session;
 use crate::transactions::Transaction;
 use crate::users::RIGHTS_OF_SCRIPTS;
 
-/// A batch that reaches this size is proposed although another is under way.
+/// A batch of this size is proposed even while another is in flight.
 pub(crate) const LARGE: usize = 1 << 20;
 
-/// No command joins a batch of this size. A single command may be larger.
+/// A batch above this size accepts no more commands. A single command may be larger.
 const FULL: usize = 16 << 20;
 
-// Behind a batch that is not full yet, the largest request still fits into an entry, and places in it
-// into 32 bits.
+// A batch that is not yet full plus the largest request still fits into an entry, and offsets into
+// it fit into 32 bits.
 const _: () = assert!(REQUEST_BYTES_MAX == ENTRY_BYTES_MAX - 2 * FULL);
 
-/// What an item of a batch is, and where its bytes lie.
+/// The kind of a batch item, which determines whether it is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A command that writes; in the payload.
+    /// A write. Logged.
     Write,
-    /// The same, for a client that waits; see [`crate::blocking`].
+    /// An attempt to serve a blocked client with a write; see [`crate::blocking`]. Logged.
     Attempt,
-    /// A command that only reads; in the riders.
+    /// A read that follows a write on its connection.
     Read,
-    /// The same, for a client that waits.
+    /// An attempt to serve a blocked client with a read.
     Look,
-    /// A command that the node runs itself; in the riders. Only inside a transaction.
+    /// A node command inside a transaction.
     Node,
-    /// A reply that has been decided already, and waits for those before it; in the riders.
+    /// A precomputed reply that must be sent after the preceding ones.
     Said,
-    /// EXEC: the head of the reply to so many items that follow; in the riders.
+    /// `EXEC`, with the number of following items that form its reply.
     Exec(u32),
 }
 
 impl Kind {
-    /// Whether it is in the payload.
+    /// Whether the item is part of the log entry's payload.
     #[inline]
     pub(crate) fn is_logged(self) -> bool {
         matches!(self, Kind::Write | Kind::Attempt)
@@ -69,7 +70,7 @@ impl Kind {
 
 /// A command of a batch.
 pub(crate) struct Item {
-    /// Its number in the registry.
+    /// The command's registry index.
     pub(crate) number: u16,
     /// The selected database.
     pub(crate) db: u16,
@@ -80,18 +81,17 @@ pub(crate) struct Item {
     span_count: u32,
 }
 
-/// The items of one connection.
+/// Consecutive items that belong to one session.
 pub(crate) struct Share {
     pub(crate) session: Rc<Session>,
-    /// Behind its last item.
+    /// The index after its last item.
     pub(crate) end: u32,
 }
 
-/// A request on its way into a batch.
+/// A command to be added to a batch.
 pub(crate) struct Request<'a> {
-    /// The words.
     pub(crate) args: Args<'a>,
-    /// The request as it was received; `None` if it was typed inline.
+    /// The RESP encoding as received; `None` for an inline request.
     pub(crate) encoded: Option<(&'a [u8], &'a [Span])>,
     pub(crate) number: u16,
     pub(crate) db: u16,
@@ -102,13 +102,14 @@ pub(crate) struct Request<'a> {
 #[derive(Default)]
 pub(crate) struct Batch {
     payload: Vec<u8>,
+    /// The bytes of all items that are not logged.
     riders: Vec<u8>,
     spans: Vec<Span>,
     pub(crate) items: Vec<Item>,
     pub(crate) shares: Vec<Share>,
-    /// When it began and was proposed, if somebody wants to know.
+    /// Timestamps for tracing, if it is enabled.
     pub(crate) times: Option<Times>,
-    /// The end of the turn in which its first command was received.
+    /// The end of the event loop iteration that received its first command.
     pub(crate) received: Option<Instant>,
     /// The payload once it has been proposed.
     proposed: Bytes,
@@ -120,7 +121,7 @@ pub(crate) struct Batch {
     pub(crate) budget: Option<u64>,
     /// Internal commands of the payload, each with the index of the item that it precedes.
     pub(crate) internal: Vec<(u32, Item)>,
-    /// The last of them, unless that may do everything.
+    /// The last command that set the script caller; empty for an unrestricted one.
     caller: Vec<u8>,
 }
 
@@ -129,7 +130,6 @@ impl Batch {
         self.items.is_empty()
     }
 
-    /// Whether it has no room for another command.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.payload.len() + self.riders.len() > FULL
@@ -139,13 +139,13 @@ impl Batch {
         self.payload.len()
     }
 
-    /// Whether scripts run for a user with limits.
+    /// Whether scripts currently run as a restricted user.
     pub(crate) fn acts_for_somebody(&self) -> bool {
         !self.caller.is_empty()
     }
 
-    /// Scripts that join from here on run for somebody: `caller` is the command that says so, which has
-    /// this number, or none for whoever may do everything.
+    /// Sets the user for the scripts that join from here on. `caller` is the encoded internal
+    /// command with registry index `number`, or `None` for an unrestricted user.
     pub(crate) fn act_for(&mut self, caller: Option<&[u8]>, number: u16) {
         if self.caller == caller.unwrap_or_default() {
             return;
@@ -157,7 +157,7 @@ impl Batch {
         });
     }
 
-    /// Adds an internal command, which has this number in the registry and whose reply is dropped.
+    /// Adds an internal command with registry index `number`. Its reply is discarded.
     pub(crate) fn add_internal(&mut self, number: u16, encode: impl FnOnce(&mut Vec<u8>)) {
         let (start, first_span) = (self.payload.len(), self.spans.len());
         encode(&mut self.payload);
@@ -167,19 +167,17 @@ impl Batch {
         self.internal.push((self.items.len() as u32, item));
     }
 
-    /// Adds a command that writes.
     pub(crate) fn write(&mut self, session: &Rc<Session>, request: &Request<'_>) {
         self.add(request, Kind::Write);
         self.share(session);
     }
 
-    /// Adds an attempt to serve a session that waits.
     pub(crate) fn attempt(&mut self, session: &Rc<Session>, request: &Request<'_>) {
         self.add(request, Kind::Attempt);
         self.share(session);
     }
 
-    /// Adds a read for a session that waits, behind what may serve it.
+    /// Adds a read for a blocked client, after the write that may serve it.
     pub(crate) fn look(&mut self, session: &Rc<Session>, request: &Request<'_>) {
         self.add(request, Kind::Look);
         self.share(session);
@@ -191,8 +189,8 @@ impl Batch {
         self.share(session);
     }
 
-    /// Adds a reply that follows a write of its own connection. It goes out whatever becomes of
-    /// the batch.
+    /// Adds a precomputed reply that follows a write of its connection. It is sent even if the
+    /// batch fails.
     pub(crate) fn say(&mut self, session: &Rc<Session>, write: impl FnOnce(&mut Writer<'_>)) {
         self.say_in_turn(session, write);
         self.share(session);
@@ -206,8 +204,8 @@ impl Batch {
         self.push(Kind::Said, (0, 0), None, (start, self.spans.len() - 1));
     }
 
-    /// Adds a whole transaction. `exec` is the number of EXEC in the registry, and `name` what the
-    /// client has called it. A command that is `refused` is answered with that.
+    /// Adds a whole transaction. `exec` is the registry index of `EXEC`, and `name` its name as
+    /// sent. A command for which `refused` returns an error is replaced by that error reply.
     pub(crate) fn exec(
         &mut self,
         session: &Rc<Session>,
@@ -272,7 +270,7 @@ impl Batch {
         });
     }
 
-    /// What has been added belongs to a session.
+    /// Assigns the items added since the last call to `session`.
     fn share(&mut self, session: &Rc<Session>) {
         let end = self.items.len() as u32;
         match self.shares.last_mut() {
@@ -288,7 +286,7 @@ impl Batch {
         self.proposed.clone()
     }
 
-    /// The words of an item. Of what has been said already, there is one: the reply.
+    /// Returns an item's arguments. For a precomputed reply, the only argument is the reply.
     #[inline]
     pub(crate) fn args<'a>(&'a self, item: &Item) -> Args<'a> {
         let bytes: &[u8] = match item.kind {
@@ -320,12 +318,12 @@ impl Batch {
     }
 }
 
-/// The places of the arguments of an encoded command.
+/// Returns the argument offsets of an encoded command.
 pub(crate) fn spans_of(encoded: &[u8]) -> Vec<Span> {
     let (mut spans, mut words) = (Vec::new(), Vec::new());
     let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
     let parsed = RequestParser::default().next(encoded, &limits, &mut spans, &mut words);
-    assert!(matches!(parsed, Ok(Parsed::Command { .. })), "what was encoded can be parsed");
+    assert!(matches!(parsed, Ok(Parsed::Command { .. })), "an encoded command can be parsed");
     spans
 }
 

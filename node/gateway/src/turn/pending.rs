@@ -1,4 +1,4 @@
-//! What has been proposed and not been applied, and what becomes of it if it never is.
+//! Batches in flight, and the replies for those that fail.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,20 +12,20 @@ use super::{Batch, Kind};
 pub(crate) struct Pending {
     batches: VecDeque<(u64, Batch)>,
     next_tag: u64,
-    /// Those that have been answered, although they may still be applied.
+    /// Tags of timed-out batches. Their clients have been answered, but they may still be applied.
     stranded: BTreeSet<u64>,
     spare: Vec<Batch>,
 }
 
 impl Pending {
-    /// Keeps a proposed batch and returns its tag.
+    /// Registers a proposed batch and returns its tag.
     pub(crate) fn push(&mut self, batch: Batch) -> u64 {
         self.next_tag += 1;
         self.batches.push_back((self.next_tag, batch));
         self.next_tag
     }
 
-    /// The batch with this tag, which is no longer pending.
+    /// Removes and returns the batch with this tag.
     pub(crate) fn take(&mut self, tag: u64) -> Option<Batch> {
         if self.batches.front().is_some_and(|(front, _)| *front == tag) {
             return self.batches.pop_front().map(|(_, batch)| batch);
@@ -34,22 +34,22 @@ impl Pending {
         self.batches.remove(at).map(|(_, batch)| batch)
     }
 
-    /// The batches under way, in the order in which they were proposed.
+    /// Returns the batches in flight, in proposal order.
     pub(crate) fn batches(&self) -> impl Iterator<Item = &Batch> {
         self.batches.iter().map(|(_, batch)| batch)
     }
 
-    /// A batch that has been answered may still be applied.
+    /// Records that a batch has timed out but may still be applied.
     pub(crate) fn strand(&mut self, tag: u64) {
         self.stranded.insert(tag);
     }
 
-    /// What has become of a batch is known at last.
+    /// Records that a timed-out batch has been applied or has failed.
     pub(crate) fn settle(&mut self, tag: u64) {
         self.stranded.remove(&tag);
     }
 
-    /// Whether something may be applied of which nothing else is known.
+    /// Whether a timed-out batch may still be applied. Its contents are no longer known.
     pub(crate) fn has_stranded(&self) -> bool {
         !self.stranded.is_empty()
     }
@@ -59,23 +59,23 @@ impl Pending {
         self.next_tag
     }
 
-    /// The tags of the batches under way up to `newest`.
+    /// Returns the tags of the batches in flight, up to and including `newest`.
     pub(crate) fn up_to(&self, newest: u64) -> Vec<u64> {
         let tags = self.batches.iter().map(|(tag, _)| *tag);
         tags.take_while(|tag| *tag <= newest).collect()
     }
 
-    /// How many batches are under way.
+    /// Returns the number of batches in flight.
     pub(crate) fn len(&self) -> usize {
         self.batches.len()
     }
 
-    /// An empty batch.
+    /// Returns an empty batch, reusing a finished one if possible.
     pub(crate) fn fresh(&mut self) -> Batch {
         self.spare.pop().unwrap_or_default()
     }
 
-    /// Keeps the memory of a batch that is over.
+    /// Keeps a finished batch's allocations for reuse.
     pub(crate) fn reuse(&mut self, batch: Batch) {
         if self.spare.len() < 8 {
             self.spare.push(batch.recycle());
@@ -86,19 +86,20 @@ impl Pending {
 /// Why a batch was not applied under its tag.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
-    /// It never reached the log. This node leads now, if any is known to.
+    /// It provably never reached the log. Holds the current leader, if known.
     NotAppended(Option<RaftId>),
-    /// Nobody knows.
+    /// It may or may not be committed.
     Unknown,
 }
 
 impl Failure {
-    /// Who leads now.
+    /// Returns the current leader, if known.
     pub(crate) fn leader(&self) -> Option<RaftId> {
         if let Failure::NotAppended(leader) = self { *leader } else { None }
     }
 
-    /// What a command of the batch is answered with. `leader`: where its client reaches who leads now.
+    /// Returns the error reply for one command of the batch. `leader` is the current leader's
+    /// client address.
     pub(crate) fn reply(
         &self,
         kind: Kind,
@@ -108,7 +109,7 @@ impl Failure {
     ) -> CommandError {
         match (self, leader) {
             (Failure::Unknown, _) if kind != Kind::Read => crate::replies::OUTCOME_UNKNOWN,
-            // What does not write did not run, so that repeating it is safe.
+            // The command had no effect, so it is safe to retry.
             (Failure::Unknown, _) | (_, None) => crate::replies::TRY_AGAIN,
             (Failure::NotAppended(_), Some((host, port))) => {
                 match key.and_then(|word| args.try_get(word)) {

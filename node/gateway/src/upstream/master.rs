@@ -1,10 +1,10 @@
-//! What a replica says to its master, and hears from it.
+//! The replica side of Redis's replication protocol.
 //!
 //! ```text
 //! AUTH …, REPLCONF …
-//! PSYNC ? -1              +FULLRESYNC history offset   $length   an RDB file   writes …
-//! PSYNC history offset    +CONTINUE history                                    writes …
-//! REPLCONF ACK offset     after whatever was applied, and every second
+//! PSYNC ? -1              +FULLRESYNC replid offset   $length   an RDB file   writes …
+//! PSYNC replid offset     +CONTINUE replid                                    writes …
+//! REPLCONF ACK offset     after applying input, and every second
 //! ```
 
 use std::convert::Infallible;
@@ -21,20 +21,20 @@ use super::Link;
 use crate::connection::Socket;
 use crate::gateway::Gateway;
 
-/// Between two `REPLCONF ACK`s, and the longest delay between two attempts to connect.
+/// Interval of `REPLCONF ACK`, and the maximum delay between connection attempts.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Applied at once: about a millisecond of small keys.
+/// Bytes applied at a time: about a millisecond's worth of small keys.
 const PIECE_BYTES: usize = 64 << 10;
-/// No answer of a master is longer.
+/// Limit on a reply line from the master.
 const LINE_BYTES_MAX: u64 = 1024;
-/// How files begin of releases before 7.0, which tell times to live as durations and scripts as their text.
+/// The RDB magic of releases before 7.0, which replicate relative TTLs and scripts verbatim.
 const TOO_OLD: &[u8; 8] = b"REDIS000";
 
-/// Why a connection has ended.
+/// Why replication over one connection ended.
 enum Broken {
-    /// Another attempt may help.
+    /// A connection failure; replication is retried.
     Link(String),
-    /// The node cannot become what the master is.
+    /// The master's data cannot be replicated; replication stops.
     Data(String),
 }
 
@@ -44,14 +44,14 @@ impl From<io::Error> for Broken {
     }
 }
 
-/// A whole copy of the master's data.
+/// The state after a full resync, which later connections continue with a partial one.
 struct Replica {
-    /// The name of the stream that it goes on with.
+    /// The master's replication ID.
     history: String,
     intake: Intake,
 }
 
-/// Follows a master over one connection after the other, for as long as that makes sense.
+/// Replicates from a master, reconnecting with backoff, until a fatal error.
 pub(super) async fn follow(gateway: &Gateway, host: &str, port: u16) {
     let address =
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
@@ -68,11 +68,11 @@ pub(super) async fn follow(gateway: &Gateway, host: &str, port: u16) {
         let problem = problem.replace(char::is_control, " ");
         let is_news = upstream.problem.replace(Some(problem.clone())).as_ref() != Some(&problem);
         if matches!(broken, Broken::Data(_)) {
-            tracing::error!("{address} cannot be followed any further: {problem}");
+            tracing::error!(master = %address, error = %problem, "replication stopped");
             return;
         }
         if is_news {
-            tracing::warn!("follow {address}: {problem}; retrying");
+            tracing::warn!(master = %address, error = %problem, "replication link failed; retrying");
         }
         sleep(backoff.next_delay()).await;
     }
@@ -89,14 +89,14 @@ async fn replicate(
         (&known.history, (received + 1).to_string())
     });
     let answer = master.ask(&["PSYNC", history, &next]).await?;
-    let strange = || Broken::Link(format!("it has answered {answer:?}"));
+    let strange = || Broken::Link(format!("unexpected reply to PSYNC: {answer:?}"));
     match (&answer.split(' ').collect::<Vec<_>>()[..], replica.as_mut()) {
         (["+FULLRESYNC", history, offset], _) => {
             let offset = offset.parse::<i64>().ok().and_then(|it| it.try_into().ok());
             *replica = None;
             let intake = master.receive_file(offset.ok_or_else(strange)?).await?;
             *replica = Some(Replica { history: (*history).to_owned(), intake });
-            tracing::info!("took in {} keys of {address}", gateway.shard.key_count());
+            tracing::info!(master = %address, keys = gateway.shard.key_count(), "full resync finished");
         }
         (["+CONTINUE", history], Some(known)) => (*history).clone_into(&mut known.history),
         (["+CONTINUE"], Some(_)) => {}
@@ -104,7 +104,7 @@ async fn replicate(
     }
     gateway.upstream.link.set(Some(Link::Up));
     gateway.upstream.problem.take();
-    master.receive_writes(&mut replica.as_mut().expect("it was made, or known").intake).await
+    master.receive_writes(&mut replica.as_mut().expect("a resync has succeeded").intake).await
 }
 
 /// A connection to the master.
@@ -126,7 +126,8 @@ impl<'a> Master<'a> {
         }
         let port = gateway.ports.get().main().to_string();
         master.ask(&["REPLCONF", "listening-port", &port, "capa", "psync2"]).await?;
-        // Valkey sends fields that expire to its equals only. Redis refuses the word, which does no harm.
+        // Valkey sends hash field TTLs only to replicas that announce its version. Redis rejects
+        // the option, which is harmless.
         master.say(&["REPLCONF", "version", "9.0.0"]).await?;
         master.line().await?;
         Ok(master)
@@ -147,7 +148,8 @@ impl<'a> Master<'a> {
         }
     }
 
-    /// The next line that is not empty: those are sent while a file is made.
+    /// Reads the next non-empty line. The master sends empty lines as keepalives while it writes
+    /// the RDB file.
     async fn line(&mut self) -> io::Result<String> {
         let mut line = String::new();
         while line.trim().is_empty() {
@@ -158,15 +160,15 @@ impl<'a> Master<'a> {
         Ok(line.trim().to_owned())
     }
 
-    /// Replaces all data by what the master has had at an offset.
+    /// Replaces all data with the master's RDB file, which was taken at `offset`.
     async fn receive_file(&mut self, offset: u64) -> Result<Intake, Broken> {
         let head = self.line().await?;
         let len = head.strip_prefix('$').and_then(|len| len.parse::<u64>().ok());
-        let len = len.ok_or_else(|| Broken::Link(format!("{head:?} instead of a file")))?;
+        let len = len.ok_or_else(|| Broken::Link(format!("expected an RDB file, got {head:?}")))?;
         let (mut file, mut magic) = ((&mut self.socket).take(len), [0; TOO_OLD.len()]);
         timeout(self.patience, file.read_exact(&mut magic)).await.map_err(io::Error::from)??;
         if magic == *TOO_OLD {
-            return Err(Broken::Data("it is older than Redis 7.0: see cluster-cli import".into()));
+            return Err(Broken::Data("the master is older than Redis 7.0: see cluster-cli import".into()));
         }
         check_alone(self.gateway)?;
         if !self.gateway.shard.pending_settings.are_settled() {
@@ -189,7 +191,8 @@ impl<'a> Master<'a> {
         while heard.elapsed() < self.patience {
             self.gateway.upstream.offset.set(intake.applied());
             self.say(&["REPLCONF", "ACK", &intake.applied().to_string()]).await?;
-            // A transaction is looked at from its beginning whenever more of it has come.
+            // An incomplete transaction is parsed again from its start, so grow the read size with
+            // it.
             let mut piece = Vec::with_capacity(PIECE_BYTES.max(intake.waiting_bytes()));
             if let Ok(read) = timeout(PERIOD, self.socket.read_buf(&mut piece)).await {
                 not_the_end(read?)?;
@@ -198,16 +201,17 @@ impl<'a> Master<'a> {
                 heard = Instant::now();
             }
         }
-        Err(Broken::Link("it says nothing any more".into()))
+        Err(Broken::Link("the master timed out".into()))
     }
 }
 
-/// Another node would not know that it may not write.
+/// Fails if the node is no longer standalone, because another node would not know that writes are
+/// forbidden.
 fn check_alone(gateway: &Gateway) -> Result<(), Broken> {
     let has_company = || Broken::Data("other nodes have joined this one".into());
     gateway.cluster().is_alone().then_some(()).ok_or_else(has_company)
 }
 
 fn not_the_end(count: usize) -> io::Result<usize> {
-    if count == 0 { Err(io::Error::other("it has closed the connection")) } else { Ok(count) }
+    if count == 0 { Err(io::Error::other("the master closed the connection")) } else { Ok(count) }
 }

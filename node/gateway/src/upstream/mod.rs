@@ -1,11 +1,12 @@
-//! `REPLICAOF`: a node that is alone follows a Redis or Valkey, until it is told to take over.
+//! `REPLICAOF`: a standalone node replicates from a Redis or Valkey master until
+//! `REPLICAOF NO ONE`.
 //!
-//! It is the way in for one server, by the command that its operators know. The node speaks to the
-//! [`master`] as a replica does, and what it hears becomes entries of its own log
-//! ([`Intake`](quoris_shard::Intake)). Clients may read meanwhile.
+//! This lets operators migrate a single server with a command that they know. The node acts as a
+//! replica of the [`master`], and imports the RDB file and the replication stream as entries of its
+//! own log. Clients may read in the meantime.
 //!
-//! Invariant: while it follows, nothing else changes the data. Writes are refused, and nothing expires or
-//! is evicted but by the master's word.
+//! Invariant: while it replicates, only the master changes the data. Client writes are rejected,
+//! and keys are neither expired nor evicted locally.
 
 mod master;
 
@@ -20,30 +21,30 @@ use crate::blocking::End;
 use crate::gateway::Gateway;
 use crate::replies;
 
-/// Whom the node follows, and how far it has come.
+/// The upstream master and the progress of replication.
 #[derive(Default)]
 pub(crate) struct Upstream {
-    /// Host and port.
+    /// The host and port set by `REPLICAOF`.
     wanted: watch::Sender<Option<(String, u16)>>,
-    /// Nothing while it follows nobody.
+    /// `None` if there is no master.
     pub(crate) link: Cell<Option<Link>>,
-    /// How much of the master's stream has been applied.
+    /// The offset in the master's stream that has been applied.
     pub(crate) offset: Cell<u64>,
     /// Why the link is down.
     pub(crate) problem: RefCell<Option<String>>,
 }
 
-/// The connection to the master.
+/// The state of the connection to the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
     Down,
-    /// The file with all keys is coming.
+    /// A full resync is in progress.
     Syncing,
     Up,
 }
 
 impl Upstream {
-    /// Whether the data is somebody else's to change.
+    /// Whether this node is a replica of an upstream master.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.link.get().is_some()
@@ -54,7 +55,7 @@ impl Upstream {
         self.wanted.borrow().clone()
     }
 
-    /// Why a client's command on the data cannot run.
+    /// Returns the error for a data command that cannot run while this node is a replica.
     #[inline]
     pub(crate) fn refusal(&self, writes: bool) -> Option<CommandError> {
         match self.link.get()? {
@@ -65,7 +66,8 @@ impl Upstream {
 }
 
 impl Gateway {
-    /// Follows this server from now on. With none, clients may write once [`Upstream::is_on`] says so.
+    /// Sets or clears the master. After clearing it, clients may write once [`Upstream::is_on`] is
+    /// `false`.
     pub(crate) fn follow_master(&self, master: Option<(String, u16)>) {
         if master.is_some() && !self.upstream.is_on() {
             self.upstream.link.set(Some(Link::Down));
@@ -75,7 +77,7 @@ impl Gateway {
     }
 }
 
-/// Follows whom it is told to, until it is dropped.
+/// Replicates from the current master, restarting whenever it changes, until dropped.
 pub(crate) async fn run(gateway: Rc<Gateway>) {
     let upstream = &gateway.upstream;
     let mut wanted = upstream.wanted.subscribe();

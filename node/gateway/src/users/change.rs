@@ -1,8 +1,8 @@
-//! From a request to a record that the cluster has agreed upon.
+//! Commits ACL changes through the topology group.
 //!
-//! A node works out what would come of a request, by the users that it knows, and proposes that as the
-//! next change of the topology. If somebody was faster, it begins again. The client is answered when all
-//! nodes that can be reached have the change, so that it may go on anywhere.
+//! A node computes the result of a request from the users that it knows, and proposes that as the
+//! next version of the user record. If another change commits first, it starts over. The client
+//! gets its reply once all reachable nodes have the change, so it can continue on any node.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,26 +22,26 @@ use crate::replies;
 /// How long to wait for the topology update that explains a refusal.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What is to become of users.
+/// A change to users and roles.
 #[derive(Default)]
 pub(crate) struct Edit {
-    /// These are to be as they are here.
+    /// Entries to create or replace.
     pub(crate) set: Roster,
-    /// These are to go.
+    /// Entries to delete.
     pub(crate) removed: Vec<(Holder, Vec<u8>)>,
 }
 
-/// What became of a proposal.
 enum Told {
     Agreed,
-    /// Somebody was faster.
+    /// Another change took this version first.
     Outrun,
 }
 
-/// Makes a change of users, which `edit` works out from those that there are.
+/// Commits the change that `edit` computes from the current users, retrying on conflicts.
 ///
 /// # Errors
-/// What is wrong with the request, or that the cluster does not agree.
+/// Returns the error of `edit`, or an error if the topology group does not commit the change in
+/// time.
 pub(crate) async fn change(
     gateway: &Rc<Gateway>,
     edit: impl Fn(&Gateway) -> Result<Edit>,
@@ -64,7 +64,7 @@ pub(crate) async fn change(
     }
 }
 
-/// The change that makes the record say so; nothing if it does.
+/// Returns the topology change for `edit`, or `None` if the record already matches it.
 fn news(gateway: &Gateway, version: u64, edit: &Edit) -> Option<Change> {
     let topology = gateway.cluster().topology();
     let record = topology.users();
@@ -82,24 +82,24 @@ fn news(gateway: &Gateway, version: u64, edit: &Edit) -> Option<Change> {
 async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Result<Told> {
     if change.encode().len() > CHANGE_BYTES_MAX {
         return Err(CommandError::text(format!(
-            "ERR a change of users may have {CHANGE_BYTES_MAX} bytes"
+            "ERR an ACL change must not exceed {CHANGE_BYTES_MAX} bytes"
         )));
     }
     let cluster = gateway.cluster();
     let (mut is_open, Change::SetUsers(UserChange { version, .. })) = (false, change) else {
-        unreachable!("it is a change of users");
+        unreachable!("only ACL changes are proposed here");
     };
     let mut backoff = cluster.retry_backoff();
     loop {
-        // To propose it twice does no harm: the record says so already.
+        // Proposing the same change twice is harmless, because it is idempotent.
         match cluster.propose(change).await {
             Ok(()) => return Ok(Told::Agreed),
             Err(ProposeError::Refused(reason)) => {
                 let is_late = |gateway: &Gateway| has(gateway, *version);
-                // The refusal may come before the news that explains it.
+                // The rejection may arrive before the conflicting change has been applied locally.
                 let heard = timeout_at(Instant::now() + PAUSE, until(gateway, is_late)).await;
                 let reason = String::from_utf8_lossy(&reason);
-                if heard.is_ok() || reason.starts_with("the users have number") {
+                if heard.is_ok() || reason.starts_with("ACL version conflict") {
                     return Ok(Told::Outrun);
                 }
                 return Err(CommandError::text(format!("ERR {reason}")));
@@ -114,7 +114,7 @@ async fn propose(gateway: &Gateway, change: &Change, deadline: Instant) -> Resul
     }
 }
 
-/// Waits until this node has the users of a record.
+/// Waits until this node has applied `version` of the user record.
 async fn wait_for(gateway: &Gateway, version: u64, deadline: Instant) -> Result {
     let heard = timeout_at(deadline, until(gateway, |gateway| has(gateway, version))).await;
     heard.map_err(|_| replies::USERS_IN_DOUBT)

@@ -1,14 +1,14 @@
-//! Who was refused what: `ACL LOG`.
+//! The `ACL LOG` of denied commands and failed authentications.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
-/// Refusals that are alike count as one if no more time lies between them, in milliseconds.
+/// Identical denials within this interval are merged into one record.
 const TOGETHER_MS: u64 = 60_000;
-/// Among so many of the latest.
+/// Number of recent records that are searched for a match.
 const LOOKED_AT: usize = 10;
 
-/// Why somebody was refused.
+/// The cause of a denial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     Command,
@@ -28,7 +28,7 @@ impl Reason {
     }
 }
 
-/// Where that happened.
+/// Where the denied command was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Context {
     TopLevel,
@@ -46,7 +46,7 @@ impl Context {
     }
 }
 
-/// Something that somebody was refused, once or several times.
+/// One denial, or several identical ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
     pub(crate) id: u64,
@@ -62,7 +62,7 @@ pub(crate) struct Record {
     pub(crate) updated_ms: u64,
 }
 
-/// The last refusals, newest first.
+/// Recent denials, newest first.
 #[derive(Default)]
 pub(crate) struct Log {
     records: RefCell<VecDeque<Record>>,
@@ -70,7 +70,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Notes a refusal, whose number does not count; no more than `most` are kept.
+    /// Adds a denial, assigning its ID, and keeps at most `limit` records.
     pub(crate) fn note(&self, record: Record, most: usize) {
         let mut records = self.records.borrow_mut();
         let is_alike = |known: &Record| {
@@ -92,12 +92,11 @@ impl Log {
         records.truncate(most);
     }
 
-    /// The newest of them.
+    /// Returns up to `limit` of the newest records.
     pub(crate) fn latest(&self, most: usize) -> Vec<Record> {
         self.records.borrow().iter().take(most).cloned().collect()
     }
 
-    /// Forgets all.
     pub(crate) fn reset(&self) {
         self.records.borrow_mut().clear();
     }

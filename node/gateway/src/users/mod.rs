@@ -1,23 +1,23 @@
-//! Users: who clients are, and what they may do.
+//! ACL users and roles: authentication, permissions, and their cluster-wide replication.
 //!
 //! ```text
-//! user lines, aclfile, requirepass    what this node was told                        its own
-//! the topology's record               what ACL SETUSER and its kin have changed      the cluster's
+//! user lines, aclfile, requirepass    this node's configuration            local
+//! the topology's user record          changes by ACL SETUSER and others    cluster-wide
 //! ```
 //!
-//! A cluster has one set of users. What anybody changes on any node stands in the topology, and is in
-//! force on every node as soon as it has heard of it, also for clients that are connected. A node's own
-//! configuration adds the users that the cluster knows nothing about.
+//! A cluster has one set of users. A change made on any node is stored in the topology and takes
+//! effect on each node when it applies that change, including for connected clients. A node's own
+//! configuration adds the users that the topology does not mention.
 //!
-//! | | |
+//! | module | purpose |
 //! |---|---|
-//! | [`user`] | one user: rules in, rules out |
-//! | [`role`] | rights that users share |
-//! | [`roster`] | all of both, by name |
-//! | [`change`] | from a request to a record that the cluster has agreed upon |
-//! | [`own`] | what this node was told |
-//! | [`rights`] | checks of what clients ask for |
-//! | [`log`] | who was refused what |
+//! | [`user`] | one user, and the parsing and formatting of its rules |
+//! | [`role`] | permissions shared by several users |
+//! | [`table`] | users and roles by name |
+//! | [`change`] | commits changes through the topology group |
+//! | [`local`] | users from this node's configuration |
+//! | [`checks`] | permission checks for commands |
+//! | [`log`] | `ACL LOG` |
 
 mod change;
 mod log;
@@ -47,23 +47,23 @@ use crate::pubsub::Hub;
 use crate::registry::Registry;
 use crate::session::{Hold, Session};
 
-/// The users that are in force on this node.
+/// The ACL state of this node.
 pub(crate) struct Users {
     in_force: RefCell<Roster>,
-    /// Those of its own configuration.
+    /// From this node's configuration.
     own: Roster,
-    /// Those of the cluster's record.
+    /// Parsed from `record`.
     agreed: RefCell<Roster>,
-    /// That record.
+    /// The topology's user record that was applied last.
     record: RefCell<Arc<quoris_topology::Users>>,
     pub(crate) log: Log,
 }
 
 impl Users {
-    /// What the node was told.
+    /// Loads the users from the node's configuration.
     ///
     /// # Errors
-    /// What is wrong with that.
+    /// Fails if the configuration or the ACL file is invalid.
     pub(crate) fn new(config: &Config, registry: &Registry) -> Result<Self, BadUsers> {
         let users = Users {
             in_force: RefCell::default(),
@@ -76,17 +76,16 @@ impl Users {
         Ok(users)
     }
 
-    /// The user of this name.
     pub(crate) fn get(&self, name: &[u8]) -> Option<Rc<User>> {
         self.roster().users.get(name).cloned()
     }
 
-    /// The user of clients that have not said who they are.
+    /// Returns the `default` user, which new connections start as.
     pub(crate) fn default(&self) -> Rc<User> {
-        self.get(DEFAULT).expect("nobody can remove it")
+        self.get(DEFAULT).expect("the default user cannot be removed")
     }
 
-    /// All of them, and the roles.
+    /// Returns the effective users and roles.
     pub(crate) fn roster(&self) -> Ref<'_, Roster> {
         self.in_force.borrow()
     }
@@ -96,12 +95,12 @@ impl Users {
         self.record.borrow().version
     }
 
-    /// Whether somebody has said anything about users, beside a password for the default one.
+    /// Whether any user has been configured, apart from the default user's `requirepass`.
     pub(crate) fn are_told(&self, config: &Config) -> bool {
         self.record.borrow().version > 0 || !config.users().is_empty()
     }
 
-    /// Reads what has changed in the cluster's record.
+    /// Parses the entries that changed in the topology's user record.
     fn read(&self, record: &Arc<quoris_topology::Users>, terms: Terms<'_>) {
         let terms = Terms { skips_unknown: true, ..terms };
         let (before, mut agreed) =
@@ -116,14 +115,14 @@ impl Users {
                 agreed.add((holder, name), rules.0.split(|byte| *byte == b' '), terms)
             {
                 let (shown, wrong) = (name.escape_ascii(), wrong.explain(holder));
-                tracing::error!("{shown} may do nothing, since its rules cannot be read: {wrong}");
-                // If it is the name that is wrong, nobody has it.
+                tracing::error!(name = %shown, error = %wrong, "invalid ACL rules; denying all access");
+                // This fails too if the name itself is invalid, and then it stays undefined.
                 let _ = agreed.add((holder, name), [], terms);
             }
         }
     }
 
-    /// Lays the cluster's word over the node's own.
+    /// Recomputes the effective table: the replicated entries override the local ones.
     fn put_in_force(&self, registry: &Registry) {
         let (mut all, agreed) = (self.own.clone(), self.agreed.borrow().clone());
         for gone in self.record.borrow().removed.iter().filter(|gone| gone.0 != DEFAULT) {
@@ -139,7 +138,7 @@ impl Users {
 }
 
 impl Gateway {
-    /// What rules mean here.
+    /// Returns the context for parsing ACL rules on this node.
     pub(crate) fn terms(&self) -> Terms<'_> {
         let all_channels = self.config.borrow().acl_pubsub_default();
         Terms::new(self.registry.catalogue(), all_channels)
@@ -152,13 +151,13 @@ impl Gateway {
             && !peer.to_canonical().is_loopback()
     }
 
-    /// A client has connected, or wants to begin anew.
+    /// Sets a new or reset connection to the default user.
     pub(crate) fn greet(&self, session: &Session) {
         session.assume(self.users.default(), false);
     }
 
-    /// A client has shown a certificate for this name. Like Redis, it stays who it is if that is no user
-    /// who may connect.
+    /// Authenticates a client as the user named in its certificate. As in Redis, the client stays
+    /// the default user if no such user is enabled.
     pub(crate) fn greet_by_name(&self, session: &Session, name: Vec<u8>) {
         if let Some(user) = self.users.get(&name).filter(|user| user.is_on) {
             return session.assume(user, true);
@@ -166,7 +165,7 @@ impl Gateway {
         self.note_refusal(session, Reason::Auth, Context::TopLevel, (b"tls-cert".to_vec(), name));
     }
 
-    /// The cluster may have changed its users.
+    /// Applies the topology's user record if it has changed.
     pub(crate) fn follow_users(&self) {
         let topology = self.cluster().topology();
         let known = self.users.record.borrow().version;
@@ -178,7 +177,7 @@ impl Gateway {
         self.apply_users();
     }
 
-    /// Makes the users that are in force those of the clients that are connected.
+    /// Updates connected clients after an ACL change, and closes those that may not continue.
     fn apply_users(&self) {
         for session in self.sessions.list() {
             let name = session.user_name();
@@ -202,7 +201,7 @@ impl Gateway {
     }
 }
 
-/// Disconnects a client that has subscribed to what it may not hear any more.
+/// Disconnects a client that is subscribed to a channel it may no longer access.
 pub(crate) fn check_subscriptions(session: &Session) {
     let user = session.user();
     if user.is_some_and(|user| !Hub::may_stay(session, &user.rights)) {
@@ -210,8 +209,8 @@ pub(crate) fn check_subscriptions(session: &Session) {
     }
 }
 
-/// Closes the connection of a client that may not go on. One that waits for the answer to a command,
-/// which may be the one that has brought this about, gets that.
+/// Closes a client's connection after an ACL change. An asynchronous command in progress, which may
+/// be the change itself, still gets its reply.
 fn dismiss(session: &Session) {
     session.authenticated.set(false);
     session.is_free.set(false);

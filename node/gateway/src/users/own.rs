@@ -1,5 +1,5 @@
-//! The users that a node was told of: `user` lines of its configuration or a file of its own, and the
-//! default user's password.
+//! Loads users from this node's configuration: `user` and `role` directives or `aclfile`, and
+//! `requirepass`.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -10,16 +10,16 @@ use quoris_engine::access::{Catalogue, has_blanks};
 use super::roster::Roster;
 use super::user::{DEFAULT, Terms, User, Wrong};
 
-/// Why a node does not start with the users, roles or names of commands that it was told of.
+/// Invalid users, roles or `rename-command` directives, which prevent the node from starting.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct BadUsers(pub(crate) String);
 
-/// What is said behind a list of what is wrong with a file.
+/// Appended to the list of errors in an ACL file.
 const UNCHANGED: &str =
     "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
 
-/// The users and roles of a configuration, with the default user.
+/// Returns the configured users and roles, always including the default user.
 pub(super) fn read(config: &Config, catalogue: &Catalogue) -> Result<Roster, BadUsers> {
     let terms = Terms::new(catalogue, config.acl_pubsub_default());
     let mut roster = match config.aclfile() {
@@ -27,7 +27,8 @@ pub(super) fn read(config: &Config, catalogue: &Catalogue) -> Result<Roster, Bad
         Some(path) if config.users().is_empty() => read_file(path, terms).map_err(BadUsers)?,
         Some(_) => {
             return Err(BadUsers(
-                "users are in the configuration and in aclfile: have them in one place".to_owned(),
+                "users are defined both in the configuration and in aclfile: use only one of \
+                 them".to_owned(),
             ));
         }
     };
@@ -40,7 +41,7 @@ pub(super) fn read(config: &Config, catalogue: &Catalogue) -> Result<Roster, Bad
     roster.check_roles().map_err(BadUsers)?;
     let password = config.requirepass().map(|password| [b">", password.as_bytes()].concat());
     let default = User::open(terms).with(password.as_deref(), terms);
-    let default = default.expect("any text is a password");
+    let default = default.expect("every password is valid");
     roster.users.entry(DEFAULT.to_vec()).or_insert(Rc::new(default));
     Ok(roster)
 }
@@ -48,7 +49,7 @@ pub(super) fn read(config: &Config, catalogue: &Catalogue) -> Result<Roster, Bad
 /// Reads a file of lines that begin with `user` or `role`, as `ACL SAVE` writes them.
 ///
 /// # Errors
-/// All that is wrong with it, in Redis's words.
+/// Returns all errors in the file, in Redis's format.
 pub(crate) fn read_file(path: &Path, terms: Terms<'_>) -> Result<Roster, String> {
     let file = path.display();
     let text = std::fs::read(path)

@@ -1,4 +1,4 @@
-//! Checks of what clients ask for.
+//! ACL checks for commands, and the logging of denials.
 
 use std::rc::Rc;
 
@@ -13,29 +13,28 @@ use crate::gateway::Gateway;
 use crate::registry::Entry;
 use crate::session::Session;
 
-/// Why a transaction goes without one of its commands.
+/// The error prefix for a queued command that is no longer allowed at `EXEC`.
 const SINCE_QUEUED: &str = "NOPERM ACLs rules changed between the moment the transaction was \
                             accumulated and the EXEC call. This command is no longer allowed for \
                             the following reason: ";
 
-/// What a client has no right to, and how it is told.
+/// An ACL denial and its error reply.
 pub(crate) struct Refusal {
     denial: Denial,
     pub(crate) error: CommandError,
 }
 
 impl Session {
-    /// Checks whether the client may use the options of a command that reach beyond the keys that it
-    /// names.
+    /// Checks the command options that access keys other than the ones it names.
     ///
     /// # Errors
-    /// That it may not.
+    /// Fails if the user may not use such an option.
     pub(crate) fn check_options(&self, entry: &Entry, args: &Args<'_>) -> quoris_engine::Result {
         let Some(user) = self.user() else { return Ok(()) };
         user.rights.refuse_option((entry.number, entry.command), args)
     }
 
-    /// Whom its scripts run for, unless that may do everything.
+    /// Returns the user that this client's scripts run as, or `None` if it is unrestricted.
     pub(crate) fn caller(&self) -> Option<Rc<Caller>> {
         let user = self.user().filter(|user| !user.script_rights.is_unlimited())?;
         Some(Rc::new(Caller { name: user.name.clone(), rights: Rc::clone(&user.script_rights) }))
@@ -46,7 +45,7 @@ impl Gateway {
     /// Checks whether a client may run a command.
     ///
     /// # Errors
-    /// What it may not.
+    /// Fails if the command, or one of its keys or channels, is denied.
     pub(crate) fn check_rights(
         &self,
         session: &Session,
@@ -62,7 +61,8 @@ impl Gateway {
         })
     }
 
-    /// What a client is told at `EXEC` instead of the reply of a command that it may not run any more.
+    /// Returns the error that replaces the reply of a queued command that the client may no longer
+    /// run.
     pub(crate) fn refused_in_exec(
         &self,
         session: &Session,
@@ -86,7 +86,7 @@ impl Gateway {
         Some(CommandError::text(format!("{SINCE_QUEUED}{reason}")))
     }
 
-    /// Notes that a client was refused something.
+    /// Logs a denied command.
     pub(crate) fn note_denied(
         &self,
         session: &Session,
@@ -103,7 +103,7 @@ impl Gateway {
         self.note_refusal(session, reason, context, (object, session.user_name()));
     }
 
-    /// Notes what a script was refused, if `error` says that its caller may not do it.
+    /// Logs a script's call if `error` is an ACL denial.
     pub(crate) fn note_denied_script(
         &self,
         session: &Session,
@@ -119,7 +119,7 @@ impl Gateway {
         }
     }
 
-    /// Notes that somebody was refused something.
+    /// Counts a denial and adds it to the ACL log.
     pub(crate) fn note_refusal(
         &self,
         session: &Session,
@@ -137,7 +137,7 @@ impl Gateway {
         self.users.log.note(record, most);
     }
 
-    /// Ends the waits of clients that may not do any more what they wait for.
+    /// Unblocks, with an error, the clients that may no longer run their blocked command.
     pub(super) fn end_denied_waits(&self) {
         self.end_waits(|session, waiter| {
             if session.is_free.get() {

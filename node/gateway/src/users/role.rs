@@ -1,4 +1,4 @@
-//! A role, as in Valkey 9.2: rights under a name, which all users have who name it.
+//! Roles, as in Valkey 9.2: named sets of permissions that are assigned to users.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,7 +10,6 @@ use super::user::{Terms, Wrong, joined};
 /// Roles by name.
 pub(crate) type Roles = BTreeMap<Vec<u8>, Role>;
 
-/// A role.
 #[derive(Clone, Debug)]
 pub(crate) struct Role {
     pub(crate) name: Vec<u8>,
@@ -18,10 +17,10 @@ pub(crate) struct Role {
 }
 
 impl Role {
-    /// One that allows nothing.
+    /// Creates a role without permissions.
     ///
     /// # Errors
-    /// Why the name could not be read again from a file, or from a list of roles.
+    /// Fails if the name could not be parsed back from an ACL file or a list of roles.
     pub(crate) fn new(name: &[u8], terms: Terms<'_>) -> Result<Self, Wrong> {
         if name.is_empty() {
             Err(Wrong::Name("Role names can't be empty"))
@@ -36,10 +35,10 @@ impl Role {
         }
     }
 
-    /// The same role, changed by rules: by all of them or by none.
+    /// Returns the role with all `rules` applied.
     ///
     /// # Errors
-    /// The first that is wrong.
+    /// Returns the first invalid rule.
     pub(crate) fn with<'a>(
         mut self,
         rules: impl IntoIterator<Item = &'a [u8]>,

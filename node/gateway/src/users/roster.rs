@@ -1,4 +1,5 @@
-//! Users and roles by their names, and as the lines that files and the cluster's record have of them.
+//! A table of users and roles, and their representation in ACL files and in the topology's user
+//! record.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,11 +11,10 @@ use quoris_topology::Text;
 use super::role::{Role, Roles};
 use super::user::{Terms, User, Wrong};
 
-/// In the cluster's record roles stand among the users, with this before their names. No user's name
-/// has a blank.
+/// Prefix that distinguishes roles from users in the user record. User names cannot contain spaces.
 const ROLE_IN_RECORD: &[u8] = b"role ";
 
-/// A user or a role.
+/// The kind and name of a user or role.
 pub(crate) type Name<'a> = (Holder, &'a [u8]);
 
 /// Users and roles.
@@ -25,7 +25,7 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// These and no others.
+    /// Creates a table with only these entries.
     pub(crate) fn of(user: Option<User>, roles: Vec<Role>) -> Self {
         Roster {
             users: user.into_iter().map(|user| (user.name.clone(), Rc::new(user))).collect(),
@@ -40,7 +40,7 @@ impl Roster {
         }
     }
 
-    /// Makes one anew out of rules.
+    /// Creates or replaces a user or role from `rules`.
     pub(super) fn add<'a>(
         &mut self,
         (holder, name): Name<'_>,
@@ -62,7 +62,7 @@ impl Roster {
         }
     }
 
-    /// Each with its rules, roles first.
+    /// Returns every entry with its rules, roles first.
     pub(crate) fn describe(&self, wording: Wording) -> impl Iterator<Item = (Name<'_>, Vec<u8>)> {
         let (roles, users) = (self.roles.values(), self.users.values());
         roles
@@ -70,20 +70,20 @@ impl Roster {
             .chain(users.map(move |user| ((Holder::User, &user.name[..]), user.describe(wording))))
     }
 
-    /// The same as lines of a configuration.
+    /// Returns every entry as a line of an ACL file.
     pub(crate) fn lines(&self, wording: Wording) -> Vec<Vec<u8>> {
         let all = self.describe(wording);
         all.map(|((holder, name), rules)| [holder.word().as_bytes(), name, &rules].join(&b' '))
             .collect()
     }
 
-    /// The names of the users who have a role.
+    /// Returns the names of the users that have `role`.
     pub(crate) fn users_with(&self, role: &[u8]) -> Vec<&[u8]> {
         let users = self.users.values().filter(|user| user.roles.iter().any(|name| name == role));
         users.map(|user| &user.name[..]).collect()
     }
 
-    /// Names a user who has a role that is not here.
+    /// Fails if a user has a role that is not in the table.
     pub(super) fn check_roles(&self) -> Result<(), String> {
         self.users.values().try_for_each(|user| {
             user.roles_among(&self.roles).map(drop).map_err(|wrong| {
@@ -93,12 +93,12 @@ impl Roster {
     }
 }
 
-/// What the cluster's record calls somebody.
+/// Returns an entry's key in the user record.
 pub(super) fn in_record((holder, name): Name<'_>) -> Text {
     Text([if holder == Holder::Role { ROLE_IN_RECORD } else { b"" }, name].concat())
 }
 
-/// Whom it means by that.
+/// The inverse of [`record_key`].
 pub(super) fn of_record(text: &Text) -> Name<'_> {
     text.0.strip_prefix(ROLE_IN_RECORD).map_or((Holder::User, &text.0), |name| (Holder::Role, name))
 }

@@ -1,4 +1,4 @@
-//! One user: who it is, how it proves that, and what it may do. Rules in, rules out.
+//! An ACL user: its credentials and permissions, and the parsing and formatting of its rules.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -14,46 +14,46 @@ use subtle::ConstantTimeEq as _;
 use super::role::{Role, Roles};
 use crate::registry::Registry;
 
-/// The user of clients that have not said who they are.
+/// The name of the user that connections start as.
 pub(crate) const DEFAULT: &[u8] = b"default";
-/// What is put before the scripts of an entry; alone it means that they may do everything.
+/// The internal command that precedes scripts in a log entry and sets their user. Without arguments
+/// it means unrestricted.
 pub(crate) const RIGHTS_OF_SCRIPTS: &[u8] = b"quoris.user";
-/// What the rule begins with that names the roles of a user.
+/// Prefix of the rule that assigns roles.
 const ROLES: &[u8] = b"role=";
-/// Digits of a password's digest.
+/// Length of a password's SHA-256 digest in hex digits.
 const DIGEST_LEN: usize = 64;
 
-/// A user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct User {
     pub(crate) name: Vec<u8>,
-    /// It can be authenticated as.
+    /// The user is enabled.
     pub(crate) is_on: bool,
-    /// Any password will do.
+    /// `nopass`: any password is accepted.
     pub(crate) needs_none: bool,
-    /// `RESTORE` believes it.
+    /// `skip-sanitize-payload`.
     skips_sanitizing: bool,
-    /// Digests, in hexadecimal.
+    /// SHA-256 digests, in hexadecimal.
     passwords: Vec<String>,
-    /// What its own rules allow.
+    /// Permissions from its own rules.
     pub(crate) own_rights: Rc<Rights>,
     /// The names of its roles.
     pub(crate) roles: Vec<Vec<u8>>,
-    /// What both allow, once it is [in force](User::in_force).
+    /// Permissions from its rules and roles together, set by [`User::resolve`].
     pub(crate) rights: Rc<Rights>,
-    /// What its scripts may do then.
+    /// `permissions` without the renamed commands.
     pub(crate) script_rights: Rc<Rights>,
-    /// What is put before its scripts in an entry; see [`User::before_scripts`].
+    /// Cache for [`User::script_user_command`].
     before_scripts: OnceCell<Vec<u8>>,
 }
 
-/// What rules mean where they are read.
+/// The context for parsing ACL rules.
 #[derive(Clone, Copy)]
 pub(crate) struct Terms<'a> {
     pub(crate) catalogue: &'a Catalogue,
     /// `acl-pubsub-default`
     pub(super) all_channels: bool,
-    /// Rules about commands that there are not change nothing: a newer release may have written them.
+    /// Ignore rules about unknown commands, which a newer release may have written.
     pub(super) skips_unknown: bool,
 }
 
@@ -62,26 +62,27 @@ impl<'a> Terms<'a> {
         Terms { catalogue, all_channels, skips_unknown: false }
     }
 
-    /// Whether a mistake in a rule counts.
+    /// Turns a parse error into a [`RuleError`], unless it is an unknown command that should be
+    /// ignored.
     pub(super) fn judge(self, rule: Vec<u8>, mistake: Mistake) -> Result<(), Wrong> {
         let is_skipped = self.skips_unknown && mistake == Mistake::Unknown;
         if is_skipped { Ok(()) } else { Err(Wrong::Rule(rule, mistake)) }
     }
 }
 
-/// A rule of several that is wrong.
+/// An error in a list of ACL rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Wrong {
-    /// This one, for this reason.
+    /// The invalid rule and the reason.
     Rule(Vec<u8>, Mistake),
-    /// A parenthesis is not closed that is opened here.
+    /// The rule that opens an unclosed parenthesis.
     Unmatched(Vec<u8>),
-    /// Not a rule but the name, for this reason.
+    /// Why the name is invalid.
     Name(&'static str),
 }
 
 impl Wrong {
-    /// In the words of the command that makes a user, or a role.
+    /// Formats the error as `ACL SETUSER` or `ACL SETROLE` reports it.
     pub(crate) fn explain(&self, holder: Holder) -> String {
         let shown = |rule: &[u8]| String::from_utf8_lossy(rule).into_owned();
         match self {
@@ -98,7 +99,7 @@ impl Wrong {
 }
 
 impl User {
-    /// One that may do nothing.
+    /// Creates a disabled user without permissions.
     pub(crate) fn new(name: &[u8], terms: Terms<'_>) -> Self {
         let rights = Rc::new(Rights::new(terms.all_channels));
         User {
@@ -115,17 +116,17 @@ impl User {
         }
     }
 
-    /// The default user as long as nobody says anything about it.
+    /// Returns the default user's initial state: enabled, without a password, and unrestricted.
     pub(crate) fn open(terms: Terms<'_>) -> Self {
         let rules: [&[u8]; 5] = [b"+@all", b"~*", b"&*", b"on", b"nopass"];
         let user = User::new(DEFAULT, terms).with(rules, terms);
-        user.expect("these are rules")
+        user.expect("the built-in rules are valid")
     }
 
-    /// The same user, changed by rules: by all of them or by none. A selector may be spread over several.
+    /// Returns a copy with all `rules` applied. A selector may span several arguments.
     ///
     /// # Errors
-    /// The first that is wrong.
+    /// Returns the first invalid rule.
     pub(crate) fn with<'a>(
         &self,
         rules: impl IntoIterator<Item = &'a [u8]>,
@@ -139,8 +140,8 @@ impl User {
         Ok(user)
     }
 
-    /// The same user with the rights of its roles. Its scripts cannot call commands that have lost their
-    /// names: replicas run them too, and know of rights but not of this node's names.
+    /// Returns a copy that includes the permissions of its roles. Its scripts may not call renamed
+    /// commands: replicas run them too, and know the permissions but not this node's renames.
     pub(super) fn in_force(&self, roles: &Roles, registry: &Registry) -> Self {
         let mut rights = Rc::clone(&self.own_rights);
         for role in self.roles.iter().filter_map(|name| roles.get(name)) {
@@ -153,10 +154,10 @@ impl User {
         User { rights, script_rights, before_scripts: OnceCell::new(), ..self.clone() }
     }
 
-    /// Its roles, out of those that there are.
+    /// Looks up the user's roles in `roles`.
     ///
     /// # Errors
-    /// That one is missing.
+    /// Fails if one does not exist.
     pub(crate) fn roles_among(&self, roles: &Roles) -> Result<Vec<Role>, Wrong> {
         let found = self.roles.iter().map(|name| roles.get(name).cloned());
         let missing = || Wrong::Rule(self.rule_of_roles(), Mistake::NoSuchRole);
@@ -167,7 +168,8 @@ impl User {
         [ROLES, &self.roles.join(&b',')].concat()
     }
 
-    /// The command that tells every replica what its scripts may do.
+    /// Returns the encoded internal command that gives every replica the permissions for this
+    /// user's scripts.
     pub(crate) fn before_scripts(&self, catalogue: &Catalogue) -> &[u8] {
         self.before_scripts.get_or_init(|| {
             let (mut bytes, selectors) = (Vec::new(), self.script_rights.spell_out(catalogue));
@@ -210,35 +212,35 @@ impl User {
         Ok(())
     }
 
-    /// Whether both come from one reading of their rules, and no role may have changed them since.
+    /// Whether both share the same resolved permissions, so nothing can have changed between them.
     pub(super) fn is_same(&self, other: &User) -> bool {
         Rc::ptr_eq(&self.rights, &other.rights)
     }
 
-    /// Whether there is no difference between two users.
+    /// Whether both have the same rules.
     pub(crate) fn is_like(&self, other: &User) -> bool {
         self.describe(Wording::Exact) == other.describe(Wording::Exact)
     }
 
-    /// Whether somebody who says this password is this user.
+    /// Whether the user is enabled and accepts `password`.
     pub(crate) fn admits(&self, password: &[u8]) -> bool {
-        // Digests are compared, so that not even the length of a password shows in the time taken.
+        // Compare digests in constant time, so that timing reveals nothing, not even a password's
+        // length.
         let given = digest(password);
         let is_known = |known: &String| bool::from(known.as_bytes().ct_eq(given.as_bytes()));
         self.is_on && (self.needs_none || self.passwords.iter().any(is_known))
     }
 
-    /// Whether nothing is denied to it.
     pub(crate) fn is_unlimited(&self) -> bool {
         self.rights.is_unlimited()
     }
 
-    /// Whether a client is this user without saying a word.
+    /// Whether the user is enabled and needs no password.
     pub(crate) fn admits_all(&self) -> bool {
         self.is_on && self.needs_none
     }
 
-    /// The words that say how it is, beside its rights.
+    /// Returns the flags that `ACL GETUSER` reports.
     pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
         let payload =
             if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
@@ -259,7 +261,7 @@ impl User {
         &self.passwords
     }
 
-    /// The rules that make this user out of a new one.
+    /// Returns the rules that recreate this user.
     pub(crate) fn describe(&self, wording: Wording) -> Vec<u8> {
         let mut text = self.flags().collect::<Vec<_>>().join(" ").into_bytes();
         for digest in &self.passwords {
@@ -276,7 +278,7 @@ impl User {
     }
 }
 
-/// Joins the words of a selector to one rule.
+/// Joins the arguments of each parenthesized selector into one rule.
 pub(super) fn joined<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, Wrong> {
     let mut whole = Vec::new();
     let mut open: Option<(Vec<u8>, Vec<u8>)> = None;
@@ -298,7 +300,7 @@ pub(super) fn joined<'a>(rules: impl IntoIterator<Item = &'a [u8]>) -> Result<Ve
     open.map_or(Ok(whole), |(begin, _)| Err(Wrong::Unmatched(begin)))
 }
 
-/// Names with commas between them, each once.
+/// Parses a comma-separated list of names, sorted and without duplicates.
 fn names_in(list: &[u8]) -> Result<Vec<Vec<u8>>, Mistake> {
     let names: BTreeSet<&[u8]> = list.split(|byte| *byte == b',').collect();
     if names.contains(&b""[..]) {
@@ -307,7 +309,7 @@ fn names_in(list: &[u8]) -> Result<Vec<Vec<u8>>, Mistake> {
     Ok(names.into_iter().map(<[u8]>::to_vec).collect())
 }
 
-/// The digest that a rule names, or of the password that it names.
+/// Returns the digest in a `#` or `!` rule, or the digest of the password in a `>` or `<` rule.
 fn digest_in(rule: &[u8]) -> Result<String, Mistake> {
     let (sign, text) = (rule[0], &rule[1..]);
     if matches!(sign, b'>' | b'<') {

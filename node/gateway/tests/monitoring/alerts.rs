@@ -1,4 +1,4 @@
-//! What is worth an alarm.
+//! The Prometheus alert rules.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use super::query;
 const INTRODUCTION: &str = "\
 # Alert rules for Prometheus, for any number of clusters: `rule_files: [alerts.yaml]`.
 #
-# Made from the declarations of the metrics. To change a rule, edit
+# Generated from the metric definitions. To change a rule, edit
 # node/gateway/tests/monitoring/alerts.rs and run
 #
 #   UPDATE_GOLDENFILES=1 cargo test -p quoris-gateway --test monitoring
@@ -17,12 +17,11 @@ groups:
     rules:
 ";
 
-/// How soon somebody has to look.
 #[derive(Clone, Copy)]
 enum Severity {
-    /// Now: clients notice, or data is at risk.
+    /// Act now: clients are affected or data is at risk.
     Critical,
-    /// Today.
+    /// Act within a day.
     Warning,
 }
 use Severity::{Critical, Warning};
@@ -31,32 +30,32 @@ struct Alert {
     name: &'static str,
     severity: Severity,
     when: &'static str,
-    /// For how long that has to last.
+    /// How long `expr` must hold before the alert fires; empty for immediately.
     lasts: &'static str,
     summary: &'static str,
     description: &'static str,
 }
 
-/// What `and OURS` stands for: whoever watches a Redis too has series of the same names from there, which
-/// are no business of these rules.
+/// The expansion of `OURS` in an expression. It restricts `redis_*` series to Quoris nodes, because
+/// a Redis server monitored by the same Prometheus has series with the same names.
 const OURS: &str = "on (job, instance, port) quoris_voters";
 
 const ALERTS: &[Alert] = &[
     Alert {
-        name: "QuorisProcessSilent",
+        name: "QuorisProcessDown",
         severity: Critical,
         when: "up == 0 and on (job, instance) last_over_time(quoris_voters[1d])",
         lasts: "1m",
-        summary: "{{ $labels.instance }} does not answer at its admin-port",
-        description: "The process or its machine is gone, or Prometheus cannot reach it. The shards go on as long as most of their nodes run.",
+        summary: "{{ $labels.instance }} is not responding on its admin-port",
+        description: "The process or its machine is down, or Prometheus cannot reach it. Shards stay available as long as they have a quorum.",
     },
     Alert {
-        name: "QuorisNodeSilent",
+        name: "QuorisNodeDown",
         severity: Critical,
         when: "max by (job, follower) (quoris_follower_up) == 0",
         lasts: "1m",
-        summary: "Node {{ $labels.follower }} does not answer the leader of its shard",
-        description: "Start it again, or put an empty node in its place: cluster-cli doctor names the command. Until then its shard has less redundancy than meant.",
+        summary: "Node {{ $labels.follower }} is not responding to the leader of its shard",
+        description: "Restart the node or replace it; cluster-cli doctor prints the command. Until then its shard has reduced redundancy.",
     },
     Alert {
         name: "QuorisShardWithoutLeader",
@@ -64,7 +63,7 @@ const ALERTS: &[Alert] = &[
         when: "max by (job, shard) (quoris_has_leader * on (job, instance, port) group_left (shard) redis_instance_info) == 0",
         lasts: "15s",
         summary: "Shard {{ $labels.shard }} has no leader",
-        description: "Fewer than half of its nodes can reach each other, so it serves nothing. Start the others, or mend the network between them.",
+        description: "The shard has lost its quorum and is unavailable. Start the stopped nodes, or fix the network partition.",
     },
     Alert {
         name: "QuorisSlotsNotServed",
@@ -72,23 +71,23 @@ const ALERTS: &[Alert] = &[
         when: "min by (job) (redis_cluster_slots_fail and OURS) > 0",
         lasts: "15s",
         summary: "{{ $value }} slots of {{ $labels.job }} are not served",
-        description: "A shard has lost its leader and has no other, or all of its nodes are gone. cluster-cli check names it.",
+        description: "A shard has no leader, or all of its nodes are down. cluster-cli check identifies the shard.",
     },
     Alert {
-        name: "QuorisFollowerLags",
+        name: "QuorisReplicationLag",
         severity: Warning,
         when: "quoris_follower_lag > ignoring (follower) group_left () (1000 + 30 * clamp_min(deriv(quoris_last_index[2m]), 0)) and quoris_follower_up == 1",
         lasts: "5m",
         summary: "Follower {{ $labels.follower }} is {{ $value | humanize }} entries behind",
-        description: "It lacks what its leader has written in the last half minute and more, so it could not take over at once. Its disk, its processor or the network is too slow, or it is being filled.",
+        description: "The follower lags by more than 30 seconds of writes and could not take over promptly. Its disk, CPU or network is too slow, or it is still catching up.",
     },
     Alert {
-        name: "QuorisLeadersChange",
+        name: "QuorisFrequentLeaderChanges",
         severity: Warning,
         when: "changes(quoris_term[1h]) > 3 and quoris_leads == 1",
         lasts: "",
         summary: "The shard led by {{ $labels.instance }}, port {{ $labels.port }}, has changed leaders {{ $value }} times in an hour",
-        description: "Nodes crash, or do not hear each other in time. cluster-cli log events shows when and why.",
+        description: "Nodes are crashing or missing heartbeats. cluster-cli log events shows when and why.",
     },
     Alert {
         name: "QuorisMemoryAlmostFull",
@@ -96,15 +95,15 @@ const ALERTS: &[Alert] = &[
         when: "redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9 and on (job, instance, port) redis_instance_info{maxmemory_policy=\"noeviction\", shard!=\"\"}",
         lasts: "5m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, uses {{ $value | humanizePercentage }} of its maxmemory",
-        description: "At the limit, writes are refused with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that removes keys.",
+        description: "At the limit, writes are rejected with -OOM. Raise maxmemory, add a shard, or set a maxmemory-policy that evicts keys.",
     },
     Alert {
-        name: "QuorisWritesRefused",
+        name: "QuorisOutOfMemory",
         severity: Critical,
         when: "increase(redis_errors_total{err=\"OOM\"}[5m]) > 0 and OURS",
         lasts: "",
-        summary: "{{ $labels.instance }}, port {{ $labels.port }}, refuses writes for want of memory",
-        description: "It has reached its maxmemory and may not remove keys. Raise the limit, add a shard, or set a maxmemory-policy.",
+        summary: "{{ $labels.instance }}, port {{ $labels.port }}, is out of memory and rejects writes",
+        description: "The node has reached maxmemory and cannot evict keys. Raise the limit, add a shard, or set a maxmemory-policy.",
     },
     Alert {
         name: "QuorisDiskAlmostFull",
@@ -112,75 +111,75 @@ const ALERTS: &[Alert] = &[
         when: "quoris_disk_free_bytes / quoris_disk_total_bytes < 0.1",
         lasts: "5m",
         summary: "The disk of {{ $labels.instance }}, port {{ $labels.port }}, has {{ $value | humanizePercentage }} left",
-        description: "A node whose disk is full acknowledges nothing and gives up its leadership. Make room, or enlarge the disk.",
+        description: "A node with a full disk acknowledges no writes and steps down as leader. Free space or enlarge the disk.",
     },
     Alert {
-        name: "QuorisDiskFills",
+        name: "QuorisDiskFillingUp",
         severity: Warning,
         when: "predict_linear(quoris_disk_free_bytes[6h], 86400) < 0 and quoris_disk_free_bytes / quoris_disk_total_bytes < 0.5",
         lasts: "1h",
         summary: "The disk of {{ $labels.instance }}, port {{ $labels.port }}, will be full within a day",
-        description: "It goes on filling as in the last six hours. Look for what grows: data, an archive, or something else on the same disk.",
+        description: "The estimate is based on the last six hours. Check whether the data, an archive or other files on the disk are growing.",
     },
     Alert {
-        name: "QuorisLogNotWritten",
+        name: "QuorisLogWriteFailure",
         severity: Critical,
         when: "redis_aof_last_write_status == 0 and OURS",
         lasts: "",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write its log",
-        description: "It has stepped down and acknowledges nothing. Its log says what the disk answered.",
+        description: "The node has stepped down and acknowledges no writes. Its server log has the I/O error.",
     },
     Alert {
-        name: "QuorisSnapshotsFail",
+        name: "QuorisSnapshotFailure",
         severity: Warning,
         when: "redis_rdb_last_bgsave_status == 0 and OURS",
         lasts: "10m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write snapshots",
-        description: "Its log grows meanwhile, and the next start takes longer. Mostly the disk is full.",
+        description: "The log cannot be compacted, so it grows and the next start takes longer. The usual cause is a full disk.",
     },
     Alert {
-        name: "QuorisArchiveFails",
+        name: "QuorisArchiveFailure",
         severity: Warning,
         when: "quoris_archive_status == 0",
         lasts: "10m",
         summary: "{{ $labels.instance }}, port {{ $labels.port }}, cannot write to archive-dir",
-        description: "Without the archive there is no way back to a moment after the last backup. Once archive-backlog-size is reached, it has a gap.",
+        description: "Point-in-time recovery past the last backup needs the archive. Once archive-backlog-size is reached, the archive will have a gap.",
     },
     Alert {
-        name: "QuorisReplicasDiffer",
+        name: "QuorisReplicaDivergence",
         severity: Critical,
         when: "quoris_nodes_wrong + quoris_nodes_at_odds > 0 and quoris_leads == 1",
         lasts: "",
-        summary: "{{ $value }} replicas of the shard led by {{ $labels.instance }}, port {{ $labels.port }}, differ",
-        description: "One that differs from the majority rebuilds itself. Look for the cause: faulty memory is the likeliest.",
+        summary: "{{ $value }} replicas of the shard led by {{ $labels.instance }}, port {{ $labels.port }}, have diverged",
+        description: "A replica that differs from the quorum rebuilds itself. Investigate the cause; faulty memory is the most likely one.",
     },
     Alert {
-        name: "QuorisCertificateExpires",
+        name: "QuorisCertificateExpiring",
         severity: Warning,
         when: "quoris_certificate_end_timestamp_seconds - time() < 14 * 86400",
         lasts: "1h",
         summary: "The certificate of {{ $labels.instance }}, port {{ $labels.port }}, expires in {{ $value | humanizeDuration }}",
-        description: "Put new files in the place of the old ones: the node takes them over without a restart.",
+        description: "Replace the certificate and key files. The node reloads them without a restart.",
     },
     Alert {
-        name: "QuorisClientsRefused",
+        name: "QuorisConnectionsRejected",
         severity: Warning,
         when: "increase(redis_rejected_connections_total[5m]) > 0 and OURS",
         lasts: "5m",
-        summary: "{{ $labels.instance }}, port {{ $labels.port }}, refuses connections",
-        description: "It has as many clients as maxclients lets in. Raise it, or look for clients that open connections without end.",
+        summary: "{{ $labels.instance }}, port {{ $labels.port }}, rejects connections",
+        description: "The node has probably reached maxclients. Raise the limit, or look for clients that leak connections.",
     },
     Alert {
         name: "QuorisNodeDrained",
         severity: Warning,
         when: "quoris_draining == 1",
         lasts: "1d",
-        summary: "{{ $labels.instance }}, port {{ $labels.port }}, was told to lead nothing a day ago",
-        description: "If the work on it is done: cluster-cli drain --undo.",
+        summary: "{{ $labels.instance }}, port {{ $labels.port }}, has been drained for a day",
+        description: "If the maintenance is finished, run cluster-cli drain --undo.",
     },
 ];
 
-/// The file of rules.
+/// Renders the rules file.
 pub fn rules() -> String {
     let mut text = INTRODUCTION.to_owned();
     for Alert { name, severity, when, lasts, summary, description } in ALERTS {
@@ -191,7 +190,7 @@ pub fn rules() -> String {
             Warning => "warning",
         };
         let mut line = |line: std::fmt::Arguments<'_>| {
-            writeln!(text, "      {line}").expect("a string takes everything");
+            writeln!(text, "      {line}").expect("writing to a String cannot fail");
         };
         line(format_args!("- alert: {name}"));
         line(format_args!("  expr: {}", quoted(&when)));

@@ -1,4 +1,4 @@
-//! The dashboard as Grafana reads it (its classic model, which all releases since 10 import).
+//! Renders the dashboard in Grafana's classic JSON model, which releases 10 and later can import.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use super::panels::{Look, Panel, ROWS};
 use super::query;
 
-/// A dashboard is this wide.
+/// Width of Grafana's grid, in columns.
 const WIDTH: usize = 24;
-/// What the choices at its top mean for a query.
+/// The label matchers that apply the dashboard's variables to a query.
 const CHOSEN: &str = "job=\"$job\", instance=~\"$instance\"";
 
-/// The file of the dashboard.
+/// Renders the dashboard file.
 pub fn dashboard() -> String {
     let mut panels = Place::default();
     for (number, row) in ROWS.iter().enumerate() {
@@ -23,7 +23,7 @@ pub fn dashboard() -> String {
         let (width, height) = if number == 0 { (WIDTH / 8, 4) } else { (WIDTH / 2, 8) };
         row.panels.iter().for_each(|panel| panels.add(curated(panel), width, height));
     }
-    panels.row("Everything else", true);
+    panels.row("Other metrics", true);
     let mut rest = Place { y: panels.y, ..Place::default() };
     rest.number = panels.number;
     let seen = seen();
@@ -34,7 +34,7 @@ pub fn dashboard() -> String {
     let made = json!({
         "title": "Quoris",
         "uid": "quoris",
-        "description": "Made from the declarations of the metrics: see node/gateway/tests/monitoring/panels.rs.",
+        "description": "Generated from the metric definitions: see node/gateway/tests/monitoring/panels.rs.",
         "tags": ["quoris", "redis"],
         "schemaVersion": 39,
         "editable": true,
@@ -44,17 +44,17 @@ pub fn dashboard() -> String {
         "templating": { "list": choices() },
         "panels": panels.made,
     });
-    serde_json::to_string_pretty(&made).expect("it is JSON") + "\n"
+    serde_json::to_string_pretty(&made).expect("the dashboard serializes to JSON") + "\n"
 }
 
-/// The metrics that a panel of its own shows.
+/// Returns the metrics that the curated panels already show.
 fn seen() -> BTreeSet<&'static str> {
     let panels = ROWS.iter().flat_map(|row| row.panels);
     let queries = panels.flat_map(|panel| panel.queries).map(|(query, _)| query);
     queries.flat_map(|query| query::named(query)).map(|(metric, _)| metric.name).collect()
 }
 
-/// Where the next panel goes.
+/// Arranges panels on the grid, left to right and top to bottom.
 #[derive(Default)]
 struct Place {
     made: Vec<Value>,
@@ -90,7 +90,7 @@ impl Place {
     }
 }
 
-/// What can be chosen at the top.
+/// Returns the dashboard's template variables.
 fn choices() -> Value {
     let of_labels = |name: &str, label: &str, query: &str| {
         json!({
@@ -105,7 +105,7 @@ fn choices() -> Value {
     };
     let job = of_labels("job", "Cluster", "label_values(quoris_voters, job)");
     let machines = "label_values(quoris_voters{job=\"$job\"}, instance)";
-    let mut instance = of_labels("instance", "Machine", machines);
+    let mut instance = of_labels("instance", "Host", machines);
     instance["multi"] = true.into();
     instance["includeAll"] = true.into();
     instance["allValue"] = ".*".into();
@@ -163,7 +163,7 @@ fn curated(panel: &Panel) -> Value {
     })
 }
 
-/// A metric that nobody has made a panel for.
+/// Returns a generic panel for a metric that no curated panel shows.
 fn declared(metric: &Metric) -> Value {
     let name = &query::series(metric)[0];
     let (query, unit) = match metric.kind {
@@ -187,7 +187,7 @@ fn declared(metric: &Metric) -> Value {
     })
 }
 
-/// The unit for bytes, for seconds and for all else.
+/// Chooses the unit for bytes, seconds or other values by the metric's name.
 fn unit(metric: &Metric, [bytes, seconds, other]: [&'static str; 3]) -> &'static str {
     if metric.name.ends_with("_bytes") {
         bytes

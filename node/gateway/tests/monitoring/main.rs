@@ -1,8 +1,8 @@
-//! The alert rules for Prometheus and the dashboard for Grafana in `deploy/monitoring/`, made from the
-//! declarations of the metrics, and compared with them.
+//! Generates the Prometheus alert rules and the Grafana dashboard in `deploy/monitoring/` from the
+//! metric definitions, and checks that the checked-in files match.
 //!
-//! What is worth an alarm is said in [`alerts`], what is looked at first in [`panels`]. Both name metrics
-//! as Prometheus does; a name that is not declared fails here.
+//! [`alerts`] defines the rules and [`panels`] the main dashboard panels. Both use Prometheus
+//! series names, and an undefined name fails the tests.
 
 mod alerts;
 mod grafana;

@@ -1,27 +1,25 @@
-//! What the dashboard shows, in the order in which people look.
+//! The curated dashboard panels, from the overview down to the details.
 
-/// One plot or number.
 pub struct Panel {
     pub title: &'static str,
-    /// More than the title says.
+    /// The panel's description.
     pub help: &'static str,
     pub look: Look,
-    /// As Grafana calls it.
+    /// A Grafana unit ID.
     pub unit: &'static str,
-    /// Queries, each with what its curves are called.
+    /// Queries, each with its legend format.
     pub queries: &'static [(&'static str, &'static str)],
 }
 
 pub enum Look {
-    /// A number that is to be seen from afar. From these on it is yellow and red.
+    /// A single value, with the thresholds for yellow and red.
     Number(f64, f64),
-    /// A word for 1, and one for 0, which is bad.
+    /// A status label for 1 (healthy) and one for 0.
     Words(&'static str, &'static str),
-    /// A number that is neither good nor bad.
+    /// A single value without thresholds.
     Plain,
-    /// Curves.
     Curves,
-    /// For each node, when it was 1.
+    /// A state timeline that shows when each node's value was 1.
     Spans(&'static str),
 }
 use Look::{Curves, Number, Plain, Spans, Words};
@@ -52,7 +50,7 @@ impl Panel {
 
 pub const ROWS: &[Row] = &[
     Row {
-        title: "At a glance",
+        title: "Overview",
         panels: &[
             number(
                 "Cluster",
@@ -66,16 +64,16 @@ pub const ROWS: &[Row] = &[
                 "none",
                 &[("count(ALERTS{job=\"$job\", alertname=~\"Quoris.*\", alertstate=\"firing\"}) or vector(0)", "")],
             )
-            .help("Those of alerts.yaml."),
+            .help("Firing alerts from alerts.yaml."),
             number(
-                "Nodes missing",
+                "Nodes down",
                 Number(1.0, 1.0),
                 "none",
                 &[("max(redis_cluster_known_nodes) - sum(redis_up)", "")],
             )
-            .help("Members of the cluster that tell Prometheus nothing."),
+            .help("Cluster members that report no metrics."),
             number(
-                "Slots not served",
+                "Unavailable slots",
                 Number(1.0, 1.0),
                 "none",
                 &[("max(redis_cluster_slots_fail)", "")],
@@ -87,20 +85,20 @@ pub const ROWS: &[Row] = &[
                 &[("sum(rate(redis_commands_processed_total[$__rate_interval]))", "")],
             ),
             number(
-                "99 % are done within",
+                "p99 latency",
                 Number(10_000.0, 100_000.0),
                 "µs",
                 &[("histogram_quantile(0.99, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "")],
             ),
             number(
-                "Memory of the fullest node",
+                "Highest memory usage",
                 Number(0.8, 0.9),
                 "percentunit",
                 &[("max(redis_memory_used_bytes / (redis_memory_max_bytes > 0))", "")],
             )
-            .help("Of its maxmemory. Nothing is shown where there is no limit."),
+            .help("Relative to maxmemory. Empty if no limit is set."),
             number(
-                "Fullest disk",
+                "Highest disk usage",
                 Number(0.8, 0.9),
                 "percentunit",
                 &[("1 - min(quoris_disk_free_bytes / quoris_disk_total_bytes)", "")],
@@ -116,12 +114,12 @@ pub const ROWS: &[Row] = &[
                 &[("rate(redis_commands_processed_total[$__rate_interval])", NODE)],
             ),
             curves(
-                "How long commands take",
+                "Command latency",
                 "µs",
                 &[
-                    ("histogram_quantile(0.5, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "half of them"),
-                    ("histogram_quantile(0.99, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "99 %"),
-                    ("histogram_quantile(0.999, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "99.9 %"),
+                    ("histogram_quantile(0.5, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "p50"),
+                    ("histogram_quantile(0.99, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "p99"),
+                    ("histogram_quantile(0.999, sum by (le) (rate(redis_commands_latencies_usec_bucket[$__rate_interval])))", "p99.9"),
                 ],
             ),
             curves(
@@ -129,7 +127,7 @@ pub const ROWS: &[Row] = &[
                 "percentunit",
                 &[("topk(10, sum by (cmd) (rate(redis_commands_duration_seconds_total[$__rate_interval])))", "{{cmd}}")],
             )
-            .help("1 is a whole core."),
+            .help("100% is one CPU core."),
             curves(
                 "Errors per second",
                 "ops",
@@ -141,7 +139,7 @@ pub const ROWS: &[Row] = &[
                 &[("redis_connected_clients", NODE)],
             ),
             curves(
-                "Reads that find their key",
+                "Keyspace hit ratio",
                 "percentunit",
                 &[("sum(rate(redis_keyspace_hits_total[$__rate_interval])) / (sum(rate(redis_keyspace_hits_total[$__rate_interval])) + sum(rate(redis_keyspace_misses_total[$__rate_interval])))", "hits")],
             ),
@@ -151,14 +149,15 @@ pub const ROWS: &[Row] = &[
         title: "Shards",
         panels: &[
             Panel {
-                title: "Who leads",
-                help: "Each shard has one leader. Gaps that all nodes have are times without.",
-                look: Spans("leads"),
+                title: "Leadership",
+                help: "Each shard has one leader. A gap on all of a shard's nodes is a period \
+                 without one.",
+                look: Spans("leader"),
                 unit: "none",
                 queries: &[("quoris_leads", NODE)],
             },
             curves(
-                "Entries that followers lack",
+                "Replication lag (entries)",
                 "short",
                 &[("quoris_follower_lag", "{{follower}}")],
             ),
@@ -168,24 +167,24 @@ pub const ROWS: &[Row] = &[
                 &[("max by (shard) (changes(quoris_term[$__rate_interval]) * on (instance, port) group_left (shard) redis_instance_info)", "{{shard}}")],
             ),
             curves(
-                "Entries per second",
+                "Log entries per second",
                 "ops",
                 &[("rate(quoris_entries_proposed_total[$__rate_interval])", NODE)],
             )
-            .help("One entry holds the writes of all clients that came at the same time."),
+            .help("One entry holds a batch of writes from concurrent clients."),
         ],
     },
     Row {
-        title: "Machines",
+        title: "Hosts",
         panels: &[
             curves("Memory", "bytes", &[("redis_memory_used_bytes", NODE)]),
             curves(
-                "Processor",
+                "CPU",
                 "percentunit",
                 &[("rate(redis_cpu_user_seconds_total[$__rate_interval]) + rate(redis_cpu_sys_seconds_total[$__rate_interval])", NODE)],
             )
-            .help("1 is a whole core. A node runs commands on one."),
-            curves("Free on the disk", "bytes", &[("quoris_disk_free_bytes", NODE)]),
+            .help("100% is one CPU core. A node executes commands on a single core."),
+            curves("Free disk space", "bytes", &[("quoris_disk_free_bytes", NODE)]),
             curves(
                 "Network",
                 "Bps",
@@ -196,7 +195,7 @@ pub const ROWS: &[Row] = &[
             ),
             curves("Keys", "short", &[("sum by (instance, port) (redis_db_keys)", NODE)]),
             curves(
-                "Keys removed per second",
+                "Expired and evicted keys per second",
                 "ops",
                 &[
                     ("sum(rate(redis_expired_keys_total[$__rate_interval]))", "expired"),

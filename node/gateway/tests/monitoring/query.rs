@@ -1,8 +1,8 @@
-//! Names of metrics in queries.
+//! Finds and rewrites metric names in `PromQL` queries.
 
 use quoris_gateway::metrics::{Kind, Metric, all};
 
-/// The names under which Prometheus keeps a metric.
+/// Returns the names of a metric's Prometheus series.
 pub fn series(metric: &Metric) -> Vec<String> {
     let ends: &[&str] = match metric.kind {
         Kind::Gauge => &[""],
@@ -12,10 +12,10 @@ pub fn series(metric: &Metric) -> Vec<String> {
     ends.iter().map(|end| format!("{}{end}", metric.name)).collect()
 }
 
-/// The metrics that a query names, each with where its name ends in the query.
+/// Returns the metrics that a query uses, each with the offset at which its name ends.
 ///
 /// # Panics
-/// If one is not declared.
+/// If the query uses an undefined metric.
 pub fn named(query: &str) -> Vec<(&'static Metric, usize)> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut found = Vec::new();
@@ -25,13 +25,13 @@ pub fn named(query: &str) -> Vec<(&'static Metric, usize)> {
         let word = &query[start..at];
         if word.starts_with("redis_") || word.starts_with("quoris_") {
             let metric = all().find(|metric| series(metric).iter().any(|name| name == word));
-            found.push((metric.unwrap_or_else(|| panic!("{word} in {query} is no metric")), at));
+            found.push((metric.unwrap_or_else(|| panic!("{word} in {query} is not a defined metric")), at));
         }
     }
     found
 }
 
-/// The query for series with these labels only.
+/// Adds the label matchers `labels` to every metric in the query.
 pub fn narrowed(query: &str, labels: &str) -> String {
     let mut narrow = String::new();
     let mut from = 0;

@@ -1,4 +1,5 @@
-//! Whatever a server sends, reading it ends, and piecewise scanning finds the same end.
+//! Fuzzes reply parsing: it must terminate on any input, and incremental scanning must find the
+//! same end.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

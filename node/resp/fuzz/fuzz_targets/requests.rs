@@ -1,4 +1,4 @@
-//! Requests that arrive in one piece and byte by byte are the same requests, and the same errors.
+//! Fuzzes request parsing: whole and byte-by-byte input must yield the same requests and errors.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,7 +1,7 @@
-//! Binary fractions on their way into a floating-point format.
+//! Exact binary values and their rounding to a floating-point format.
 
-/// `mantissa * 2^exponent`, and a little more if `inexact`: a number of which all was kept that can
-/// matter to rounding.
+/// The value `mantissa * 2^exponent`. `inexact` is the sticky bit: nonzero lower bits were
+/// discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Binary {
     pub mantissa: u128,
@@ -15,10 +15,10 @@ impl Binary {
         128 - i64::from(self.mantissa.leading_zeros())
     }
 
-    /// The multiple of `2^unit` that is nearest, ties to even, and its unit: one higher than asked
-    /// for if rounding up took the multiple beyond `precision` bits.
+    /// Rounds to the nearest multiple of `2^unit`, ties to even. Returns the multiple and its unit,
+    /// which is one higher than requested if rounding up overflowed `precision` bits.
     ///
-    /// The exact multiple has at most `precision` bits, 64 at most.
+    /// Before rounding, the multiple must fit in `precision` bits (at most 64).
     pub fn round_at(self, unit: i64, precision: u32) -> (u64, i64) {
         let shift = unit - self.exponent;
         if shift <= 0 {

@@ -1,5 +1,5 @@
-//! Whole numbers of any size: just enough to turn decimal digits into binary ones and back without
-//! an error anywhere, as the C library does.
+//! Minimal arbitrary-precision unsigned integers, for exact conversion between decimal and binary
+//! as in the C library.
 
 use alloc::vec::Vec;
 
@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 const CHUNK: u64 = 10_000_000_000_000_000_000;
 const CHUNK_DIGITS: usize = 19;
 
-/// An unsigned integer: limbs of 64 bits, least significant first, none of the topmost zero.
+/// An unsigned integer in 64-bit limbs, least significant first, without leading zero limbs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Natural {
     limbs: Vec<u64>,

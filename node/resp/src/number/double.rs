@@ -5,9 +5,8 @@ use alloc::string::String;
 use super::binary::Binary;
 use super::text::{self, Magnitude};
 
-/// Parses a double as Redis does (`getDoubleFromObject`): what `strtod` accepts, hexadecimal and
-/// the infinities included, if it is the whole text; no NaN, and nothing that is too large, or too
-/// small to be told from zero.
+/// Parses a double as Redis does (`getDoubleFromObject`): the whole text must be accepted by
+/// `strtod`, including hexadecimal and infinities. Rejects NaN, overflow and underflow to zero.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let (negative, magnitude) = text::scan(text)?;
     let value = match magnitude {

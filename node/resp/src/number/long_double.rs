@@ -39,8 +39,8 @@ enum Size {
 }
 
 impl LongDouble {
-    /// Parses a text as Redis does (`string2ld`): what `strtold` accepts if it is the whole text;
-    /// no NaN, and nothing that is too large, or too small to be told from zero.
+    /// Parses a number as Redis does (`string2ld`): the whole text must be accepted by `strtold`.
+    /// Rejects NaN, overflow and underflow to zero.
     pub fn parse(text: &[u8]) -> Option<Self> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
@@ -131,7 +131,7 @@ impl Size {
 
 /// Adds or subtracts two magnitudes, the first not smaller than the second.
 fn sum(high: (u64, i64), low: (u64, i64), subtract: bool) -> Binary {
-    // With 62 bits to spare below the larger number, a bit that falls off can only matter to a tie.
+    // With 62 guard bits, discarded bits can only affect a tie.
     const SPARE: u32 = 62;
     let a = u128::from(high.0) << SPARE;
     let b = u128::from(low.0) << SPARE;
@@ -141,7 +141,7 @@ fn sum(high: (u64, i64), low: (u64, i64), subtract: bool) -> Binary {
     let mantissa = match (subtract, inexact) {
         (false, _) => a + shifted,
         (true, false) => a - shifted,
-        // What fell off belongs to the number that is taken away.
+        // The discarded bits belong to the subtrahend, so borrow one.
         (true, true) => a - shifted - 1,
     };
     Binary { mantissa, exponent: high.1 - i64::from(SPARE), inexact }
@@ -186,7 +186,7 @@ fn write_fixed(mantissa: u64, unit: i64, out: &mut Vec<u8>) {
     }
     let mut buffer = itoa::Buffer::new();
     out.extend_from_slice(buffer.format(rounded / DECIMALS).as_bytes());
-    // A digit in front keeps the zeros behind the point.
+    // A leading digit preserves the zeros after the point.
     let fraction = buffer.format(rounded % DECIMALS + DECIMALS).as_bytes();
     let fraction = &fraction[1..];
     let kept = fraction.iter().rposition(|&digit| digit != b'0').map_or(0, |last| last + 1);

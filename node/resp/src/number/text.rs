@@ -6,11 +6,11 @@
 //! hex     = "0x" hexdigits [ "." [ hexdigits ] ] [ "p" [sign] digits ]
 //! ```
 //!
-//! Redis wants the whole text to be the number: no blank before it, nothing behind it, and no NaN.
+//! Redis requires the whole text to be the number, without surrounding whitespace, and rejects NaN.
 
 use super::binary::Binary;
 
-/// What a text says, before it is rounded to a format.
+/// A parsed magnitude, before rounding to a format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Magnitude<'a> {
     Infinity,
@@ -76,7 +76,8 @@ fn hex(body: &[u8]) -> Option<Magnitude<'_>> {
     Some(Magnitude::Hex(Binary { mantissa, exponent, inexact }))
 }
 
-/// Splits `12.5rest` into its digits before and behind the point, at least one in all, and the rest.
+/// Splits `12.5rest` into the digits before and after the point, at least one in total, and the
+/// rest.
 fn point_number(body: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8], &[u8])> {
     let (whole, rest) = body.split_at(body.iter().take_while(|b| is_digit(b)).count());
     let (fraction, rest) = match rest {

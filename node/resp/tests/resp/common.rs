@@ -1,4 +1,5 @@
-//! A connection without sockets, and a real redis-server, to be compared with each other.
+//! Test helpers: an in-memory connection that drives the request parser, and a real `redis-server`
+//! to compare it with.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -10,8 +11,8 @@ use quoris_resp::{Limits, Parsed, ProtocolError, Reply, RequestParser};
 /// A command's arguments.
 pub type Arguments = Vec<Vec<u8>>;
 
-/// Feeds pieces to a parser as a server does: everything that is complete is taken at once, the
-/// rest waits for more.
+/// Feeds input chunks to a parser as a server does: complete requests are consumed at once, and the
+/// remainder stays buffered.
 #[derive(Default)]
 pub struct Connection {
     parser: RequestParser,
@@ -37,7 +38,7 @@ impl Connection {
                         return;
                     }
                 };
-            assert!(consumed > 0, "a request has a length");
+            assert!(consumed > 0, "a parsed request must consume input");
             self.buffer.drain(..consumed);
         }
     }
@@ -48,7 +49,7 @@ impl Connection {
         consumed
     }
 
-    /// What a server that knows PING and ECHO would have answered.
+    /// Returns the replies that a server supporting only `PING` and `ECHO` would have sent.
     pub fn replies(&self, authenticated: bool) -> Vec<Reply> {
         let mut replies: Vec<Reply> =
             self.commands.iter().map(|arguments| answer(arguments, authenticated)).collect();
@@ -77,29 +78,30 @@ fn refused() -> Reply {
     Reply::Error("refused".into())
 }
 
-/// Splits a byte stream into replies. Errors about commands that the model does not know are made
-/// alike, because only what the parser does is compared.
+/// Splits a byte stream into replies. Unknown-command and arity errors are normalized to one value,
+/// because only the parser's behavior is compared.
 pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
     let mut replies = Vec::new();
-    while let Some((reply, length)) = Reply::parse(bytes).expect("a server speaks the protocol") {
+    while let Some((reply, length)) = Reply::parse(bytes).expect("the server sends valid RESP") {
         let is_refusal = reply.as_error().is_some_and(|text| {
             text.starts_with("ERR unknown command") || text.starts_with("ERR wrong number")
         });
         replies.push(if is_refusal { refused() } else { reply });
         bytes = &bytes[length..];
     }
-    assert!(bytes.is_empty(), "a server finishes its replies");
+    assert!(bytes.is_empty(), "the output ends with an incomplete reply");
     replies
 }
 
-/// A redis-server of this test's own, on a socket in a directory that goes away with it.
+/// A private `redis-server` on a Unix socket. Dropping it kills the process and removes its
+/// directory.
 pub struct Redis {
     child: Child,
     directory: PathBuf,
 }
 
 impl Redis {
-    /// Starts one; `None` if the machine has none.
+    /// Starts the server. Returns `None` if `redis-server` is not installed.
     pub fn start(name: &str, arguments: &[&str]) -> Option<Redis> {
         let directory = std::env::temp_dir().join(format!("resp-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("create a directory");
@@ -110,20 +112,20 @@ impl Redis {
             .stdout(Stdio::piped())
             .spawn();
         let Ok(mut child) = started else {
-            eprintln!("redis-server is not installed: nothing to compare with");
+            eprintln!("redis-server is not installed: skipping the comparison");
             return None;
         };
         let log = BufReader::new(child.stdout.take().expect("stdout is piped"));
         let ready = log.lines().map_while(Result::ok).any(|line| line.contains("ready to accept"));
-        assert!(ready, "redis-server starts");
+        assert!(ready, "redis-server did not become ready");
         Some(Redis { child, directory })
     }
 
-    /// Sends `input`, says that nothing more will come, and returns all that is answered.
+    /// Sends `input`, shuts down the write side, and returns everything that the server replies.
     pub fn exchange(&self, input: &[u8]) -> Vec<u8> {
         let mut stream =
             UnixStream::connect(self.directory.join("redis.sock")).expect("connect to redis");
-        // A server that closes at the first error may not take everything.
+        // The write can fail, because the server closes the connection at the first protocol error.
         let _ = stream.write_all(input).and_then(|()| stream.shutdown(std::net::Shutdown::Write));
         let mut output = Vec::new();
         let _ = stream.read_to_end(&mut output);

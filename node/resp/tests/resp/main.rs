@@ -1,4 +1,4 @@
-//! The protocol crate from outside: tables, properties, and a real redis-server as the oracle.
+//! Integration tests of the RESP crate: tables, properties, and a real redis-server as the oracle.
 
 mod common;
 mod numbers;

@@ -1,10 +1,10 @@
-//! Floating-point numbers, by tables and against a real Redis.
+//! Tests of floating-point parsing and formatting, against fixed tables and a real Redis.
 
 use crate::common::{Redis, parse_replies};
 use proptest::prelude::*;
 use quoris_resp::{LongDouble, Reply, encode_command, format_double, parse_double};
 
-/// What Redis 7.2 prints (its `d2string`), row by row of the rules.
+/// Each group of rows covers one formatting rule of `d2string` in Redis 7.2.
 #[test]
 fn doubles_print_as_redis_prints_them() {
     for (value, expected) in [
@@ -15,12 +15,12 @@ fn doubles_print_as_redis_prints_them() {
         (-0.0, "-0"),
         (1.0, "1"),
         (-17.0, "-17"),
-        // Integers of up to 2^62 are printed as such.
+        // Integers up to 2^62 are printed in full.
         (9_007_199_254_740_993.0, "9007199254740992"),
         (1e17, "100000000000000000"),
         (4_611_686_018_427_387_904.0, "4611686018427387904"),
         (-4_611_686_018_427_387_904.0, "-4611686018427387904"),
-        // Beyond, plain if at most seven zeros follow the shortest digits.
+        // Larger values avoid the exponent if at most seven zeros follow the shortest digits.
         (4_611_686_018_427_388_928.0, "4611686018427389000"),
         (1.234_567_890_123_456_7e19, "12345678901234567000"),
         (1.234_567_890_123_456_7e23, "123456789012345670000000"),
@@ -30,7 +30,8 @@ fn doubles_print_as_redis_prints_them() {
         (-1.5e22, "-1.5e+22"),
         (1e100, "1e+100"),
         (f64::MAX, "1.7976931348623157e+308"),
-        // Fractions: plain if the digits end within six decimals, or the exponent is above -4.
+        // Fractions avoid the exponent if they have at most six decimals, or if the exponent is
+        // above -4.
         (0.1, "0.1"),
         (3.25, "3.25"),
         (-0.1, "-0.1"),
@@ -52,7 +53,7 @@ fn doubles_print_as_redis_prints_them() {
     }
 }
 
-/// Texts at the edges of `strtod`'s grammar and range, and their values.
+/// Inputs at the edges of `strtod`'s grammar and range, with their expected values.
 const DOUBLES: &[(&str, Option<f64>)] = &[
     ("0", Some(0.0)),
     ("-0", Some(-0.0)),
@@ -132,7 +133,8 @@ fn doubles_are_read_as_strtod_reads_them() {
 fn a_real_redis_reads_the_same_doubles() {
     let Some(redis) = Redis::start("doubles", &[]) else { return };
     for &(text, expected) in DOUBLES {
-        // GEOADD would round and INCRBYFLOAT is not a double: a score is.
+        // A sorted set score is stored as a double. GEOADD would round, and INCRBYFLOAT uses a long
+        // double.
         let replies =
             ask(&redis, &[&["ZADD", "k", text, "m"], &["ZSCORE", "k", "m"], &["DEL", "k"]]);
         let score = replies[1].as_bytes().map(|score| parse_double(score).expect("a score"));
@@ -140,7 +142,7 @@ fn a_real_redis_reads_the_same_doubles() {
     }
 }
 
-/// `INCRBYFLOAT`: a value, an increment, and what is stored then.
+/// Each row models `INCRBYFLOAT`: the old value, the increment, and the stored result.
 #[test]
 fn long_doubles_add_up_as_people_expect() {
     for (value, increment, expected) in [
@@ -183,7 +185,7 @@ fn ask(redis: &Redis, commands: &[&[&str]]) -> Vec<Reply> {
     parse_replies(&redis.exchange(&input))
 }
 
-/// Numbers as people write them, and as computers do.
+/// Generates short decimals, long decimals, extreme exponents and hexadecimal floats.
 fn number() -> impl Strategy<Value = String> {
     let people = "[+-]?[0-9]{1,6}(\\.[0-9]{1,4})?";
     let long = "[+-]?[0-9]{0,30}\\.[0-9]{1,30}(e[+-]?[0-9]{1,3})?";
@@ -198,7 +200,7 @@ fn number() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Elsewhere than on x86 a C compiler's long double is another format.
+/// Runs on x86-64 only, because C's `long double` has a different format on other architectures.
 #[cfg(target_arch = "x86_64")]
 #[test]
 fn a_real_redis_adds_long_doubles_alike() {

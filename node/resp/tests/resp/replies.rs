@@ -1,4 +1,5 @@
-//! The client's side: replies that a writer wrote are read back, in any number of pieces.
+//! Tests of the client-side reply parser, including round trips through `Writer` with chunked
+//! input.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -140,7 +141,7 @@ fn write(writer: &mut Writer<'_>, reply: &Reply) {
             }
             writer.close_map(begun, pairs.len());
         }
-        Reply::BigNumber(_) | Reply::Attributed(..) => unreachable!("no command replies with it"),
+        Reply::BigNumber(_) | Reply::Attributed(..) => unreachable!("the strategy does not generate this type"),
     }
 }
 
@@ -163,7 +164,7 @@ proptest! {
     fn resp2_says_the_same_in_fewer_types(reply in reply()) {
         let mut bytes = Vec::new();
         write(&mut Writer::new(&mut bytes, Protocol::Resp2), &reply);
-        let (read, length) = Reply::parse(&bytes).expect("a reply").expect("all of it");
+        let (read, length) = Reply::parse(&bytes).expect("valid reply").expect("complete reply");
         prop_assert_eq!(length, bytes.len());
         prop_assert!(only_resp2(&read), "{:?}", read);
     }

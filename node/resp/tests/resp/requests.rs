@@ -1,5 +1,5 @@
-//! The request parser: a table of requests good and bad that our parser and a real Redis answer
-//! alike, random requests that they answer alike, and properties.
+//! Tests of the request parser: a table of valid and invalid requests and random pipelines, both
+//! compared with a real Redis, plus property tests.
 
 use crate::common::{Arguments, Connection, Redis, parse_replies};
 use proptest::collection::vec;
@@ -8,8 +8,9 @@ use quoris_resp::{Limits, encode_command};
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
-/// What is sent, and what comes back. A `PING` follows each request: `+PONG` tells that the
-/// connection was kept, its absence that it was closed or that the request is not complete.
+/// Returns pairs of a request and its expected replies. A `PING` is sent after each request. A
+/// final `+PONG` means that the connection stayed open. Without it, the connection was closed or
+/// the request is incomplete.
 fn table() -> Vec<(Vec<u8>, &'static str)> {
     let text: &[(&str, &str)] = &[
         // Multibulk requests.
@@ -43,7 +44,7 @@ fn table() -> Vec<(Vec<u8>, &'static str)> {
         ("*1\r\n\r\nPING\r\n", "-ERR Protocol error: expected '$', got ' '"),
         ("*1\r\n\nPING\r\n", "-ERR Protocol error: expected '$', got ' '"),
         ("*1\r\n*1\r\n", "-ERR Protocol error: expected '$', got '*'"),
-        // A wrong length takes what it counts; the rest is judged as what it then is.
+        // A wrong length consumes that many bytes, and parsing continues with whatever follows.
         ("*1\r\n$3\r\nPING\r\n", "-refused +PONG"),
         ("*1\r\n$6\r\nPING\r\n", "-refused -refused +PONG"),
         ("*2\r\n$4\r\nPING\r\n", "-ERR Protocol error: expected '$', got '*'"),
@@ -78,7 +79,7 @@ fn table() -> Vec<(Vec<u8>, &'static str)> {
     ];
     let mut rows: Vec<(Vec<u8>, &str)> =
         text.iter().map(|&(request, replies)| (request.as_bytes().to_vec(), replies)).collect();
-    // Far beyond the limit, which Redis notices between two reads only.
+    // Far above the line limit, because Redis checks the limit only between reads.
     let long = vec![b'1'; 300_000];
     rows.push(([b"*", &long[..]].concat(), "-ERR Protocol error: too big mbulk count string"));
     rows.push(([b"*1\r\n$", &long[..]].concat(), "-ERR Protocol error: too big bulk count string"));
@@ -87,7 +88,8 @@ fn table() -> Vec<(Vec<u8>, &'static str)> {
     rows
 }
 
-/// `+PONG $3|a b -ERR …`: statuses, bulks (whose length tells where they end) and errors.
+/// Converts the table's notation, such as `+PONG $3|a b -ERR …`, to RESP. It has statuses, bulk
+/// strings (`$length|body`) and errors.
 fn expected_replies(mut text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     while !text.is_empty() {
@@ -145,7 +147,7 @@ fn strangers_are_kept_short_as_redis_does() {
         [&b"ECHO "[..], &[b'x'; 20_000][..], b"\r\n"].concat(),
     ];
     let limits = Limits { authenticated: false, ..Limits::default() };
-    let redis = Redis::start("strangers", &["--requirepass", "secret"]);
+    let redis = Redis::start("unauthenticated", &["--requirepass", "secret"]);
     let errors = [
         Some("Protocol error: unauthenticated multibulk length"),
         Some("Protocol error: expected '$', got '*'"),
@@ -173,8 +175,8 @@ fn spans_never_leave_their_32_bits() {
     assert_eq!(connection.error, Some(quoris_resp::ProtocolError::InvalidLength));
 }
 
-/// Bytes that mean something to the parser, and a few that do not. No NUL: Redis looks for line
-/// ends with C's string functions, which stop there.
+/// Generates mostly bytes that are significant to the parser. NUL is excluded because Redis finds
+/// line ends with C string functions, which stop at it.
 fn byte() -> impl Strategy<Value = u8> {
     prop_oneof![
         6 => prop::sample::select(b"*$\r\n \t\"'\\x0123456789-+aPING".to_vec()),
@@ -197,7 +199,7 @@ fn request() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![4 => multibulk, 2 => inline, 1 => vec(byte(), 0..30)]
 }
 
-/// A pipeline, perhaps with one byte wrong, missing or too many.
+/// Generates a pipeline in which one byte may be replaced, removed or inserted.
 fn pipeline() -> impl Strategy<Value = Vec<u8>> {
     let damage =
         prop::option::of((any::<prop::sample::Index>(), prop::option::of(byte()), 0..2_usize));
@@ -264,7 +266,7 @@ proptest! {
     #[test]
     fn no_bytes_make_it_panic_or_reserve_what_was_not_sent(input in vec(byte(), 0..300)) {
         let connection = ours(&input, &Limits::default());
-        // A span of 8 bytes needs two bytes of input at least; vectors grow by doubling.
+        // An 8-byte span takes at least two bytes of input, and vectors grow by doubling.
         prop_assert!(connection.spans.capacity() <= 16 + 8 * input.len());
         prop_assert!(connection.words.capacity() <= 16 + 2 * input.len());
     }

@@ -23,7 +23,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("tohex", tohex),
 ];
 
-/// Adding this leaves the integer part of a number in the lowest bits of the sum.
+/// 2^52 + 2^51. Adding it leaves a number's rounded integer value in the lowest bits of the sum.
 const SHIFTED: f64 = 6_755_399_441_055_744.0;
 
 fn bits(args: &MultiValue, at: usize, function: &str) -> Answer<u32> {
@@ -47,7 +47,8 @@ fn shift(args: &MultiValue, function: &str, by: fn(u32, u32) -> u32) -> Answer {
     Ok(signed(by(x, n & 31)))
 }
 
-/// As many digits as asked for, capital ones if the number of them is negative.
+/// `bit.tohex`. The second argument is the number of digits, and a negative number selects
+/// uppercase.
 fn tohex(lua: &Lua, _: &Meter, args: &MultiValue) -> Answer {
     let x = bits(args, 0, "tohex")?;
     let digits = if args.len() < 2 { 8 } else { bits(args, 1, "tohex")? as i32 };

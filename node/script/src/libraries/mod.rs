@@ -1,7 +1,8 @@
-//! The libraries that Redis gives to scripts: `bit`, `cjson`, `cmsgpack` and `struct`.
+//! The libraries that Redis provides to scripts: `bit`, `cjson`, `cmsgpack` and `struct`.
 //!
-//! They behave as the C libraries of these names in Redis do, complaints included. What a script
-//! sets in them lasts until its end, so that no script depends on those before it.
+//! They behave like the C libraries of the same names in Redis, including their error messages.
+//! Settings that a script changes last only until it ends, so that no script depends on earlier
+//! ones.
 
 mod bits;
 mod json;
@@ -17,11 +18,11 @@ use crate::meter::Meter;
 
 pub(crate) use json::Settings as JsonSettings;
 
-/// Why a function of a library has no result.
+/// An error from a library function.
 pub(crate) enum Fault {
-    /// What the script is told.
+    /// An error message to raise in the script.
     Said(String),
-    /// The interpreter has no memory left.
+    /// The interpreter ran out of memory.
     Lua(Error),
 }
 
@@ -45,10 +46,10 @@ impl From<Error> for Fault {
 
 pub(crate) type Answer<T = MultiValue> = core::result::Result<T, Fault>;
 
-/// A function of a library.
+/// A library function implemented in Rust.
 pub(crate) type Native = fn(&Lua, &Meter, &MultiValue) -> Answer;
 
-/// All libraries by name.
+/// Returns a table of all libraries, keyed by name.
 pub(crate) fn all(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("bit", library(lua, meter, bits::FUNCTIONS)?)?;
@@ -58,7 +59,8 @@ pub(crate) fn all(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     Ok(table)
 }
 
-/// A table of functions that return true and their results, or false and a complaint.
+/// Builds a table of Lua functions that return `true` and their results, or `false` and an error
+/// message.
 pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, functions: &[(&str, Native)]) -> Result<Table> {
     let table = lua.create_table()?;
     for (name, function) in functions {
@@ -80,17 +82,17 @@ pub(crate) fn library(lua: &Lua, meter: &Rc<Meter>, functions: &[(&str, Native)]
     Ok(table)
 }
 
-/// One result.
+/// Wraps a single return value.
 pub(super) fn one(value: Value) -> MultiValue {
     MultiValue::from_iter([value])
 }
 
-/// One string as the result.
+/// Wraps a single string return value.
 pub(super) fn one_string(lua: &Lua, bytes: &[u8]) -> Answer {
     Ok(one(Value::String(lua.create_string(bytes)?)))
 }
 
-/// A value as a number, if it is one.
+/// Returns `value` as an `f64` if it is a number. Strings are not converted.
 pub(super) fn as_number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
@@ -99,12 +101,12 @@ pub(super) fn as_number(value: &Value) -> Option<f64> {
     }
 }
 
-/// After how many levels of nested data what goes through them goes on on another stack.
+/// Recursion over nested data switches to a new stack after this many levels.
 const LEVELS_PER_STACK: usize = 64;
-/// The size of that, enough for a build without optimisation.
+/// The size of each such stack, enough for an unoptimized build.
 const STACK_BYTES: usize = 2 << 20;
 
-/// Runs what goes a level deeper where there is room for it on the stack.
+/// Runs the recursive call `recurse`, on a new stack once every [`LEVELS_PER_STACK`] levels.
 pub(super) fn on_room<T>(depth: usize, deeper: impl FnOnce() -> Answer<T>) -> Answer<T> {
     if depth % LEVELS_PER_STACK != LEVELS_PER_STACK - 1 {
         return deeper();

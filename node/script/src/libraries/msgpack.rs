@@ -16,11 +16,11 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("unpack_one", unpack_one),
 ];
 
-/// Tables that are nested deeper become nil.
+/// `pack` encodes tables that are nested deeper than this as nil.
 const NESTING_MAX: usize = 16;
-/// Data that is nested deeper is refused.
+/// `unpack` rejects data that is nested deeper than this.
 const DEPTH_MAX: usize = 256;
-/// The most results of one call.
+/// The maximum number of values that one call returns.
 const RESULTS_MAX: usize = 4000;
 
 pub(super) fn constants(table: Table) -> mlua::Result<Table> {
@@ -44,7 +44,7 @@ fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
 }
 
 fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> Answer<()> {
-    // A table that stands in many places is written as often.
+    // Charge every value, because a table that is referenced many times is encoded each time.
     meter.step()?;
     match value {
         Value::String(bytes) => {
@@ -54,7 +54,7 @@ fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> Answe
         }
         Value::Boolean(truth) => out.append(&[if *truth { 0xc3 } else { 0xc2 }])?,
         Value::Integer(_) | Value::Number(_) => {
-            encode_number(as_number(value).expect("it is one"), out)?;
+            encode_number(as_number(value).expect("the value is a number"), out)?;
         }
         Value::Table(table) if level < NESTING_MAX => encode_table(meter, table, level, out)?,
         _ => out.append(&[0xc0])?,
@@ -62,7 +62,8 @@ fn encode(meter: &Meter, value: &Value, level: usize, out: &mut Buffer) -> Answe
     Ok(())
 }
 
-/// The shortest header for `len`: a few bits of the type byte, one byte, two or four.
+/// Appends the shortest header for `len`. The length goes into the type byte (`fix`), or into one
+/// byte (`byte`), two bytes (`word`) or four bytes (`word + 1`) after it.
 fn header(
     out: &mut Buffer,
     len: usize,
@@ -106,7 +107,7 @@ fn tagged(out: &mut Buffer, kind: u8, bytes: &[u8]) -> Answer<()> {
     out.append(bytes)
 }
 
-/// A table is an array if its keys are 1 to the number of its elements.
+/// Encodes a table as an array if its keys are exactly `1..=n`, and otherwise as a map.
 fn encode_table(meter: &Meter, table: &Table, level: usize, out: &mut Buffer) -> Answer<()> {
     let (mut len, mut largest, mut is_array) = (0_usize, 0.0_f64, true);
     for pair in table.pairs::<Value, Value>() {
@@ -152,7 +153,8 @@ fn optional(args: &MultiValue, at: usize, function: &str) -> Answer<i64> {
     Ok(if is_given { integer(args, at, function)? } else { 0 })
 }
 
-/// Up to `limit` values from `offset` on, with the offset behind them in front; or all.
+/// Decodes up to `limit` values starting at `offset`, preceded by the next offset (-1 at the end of
+/// the input). If both are zero, decodes all values and returns no offset.
 fn unpack(lua: &Lua, meter: &Meter, bytes: &[u8], limit: i64, offset: i64) -> Answer {
     let len = bytes.len();
     meter.charge_bytes(len * 2);
@@ -190,7 +192,7 @@ fn take<'a>(rest: &mut &'a [u8], len: usize) -> Answer<&'a [u8]> {
 }
 
 fn array<const N: usize>(rest: &mut &[u8]) -> Answer<[u8; N]> {
-    Ok(take(rest, N)?.try_into().expect("as many as were taken"))
+    Ok(take(rest, N)?.try_into().expect("take returns N bytes"))
 }
 
 fn decode(lua: &Lua, rest: &mut &[u8], depth: usize) -> Answer<Value> {

@@ -1,4 +1,4 @@
-//! `struct`: numbers and strings in binary layouts.
+//! `struct`: packs and unpacks numbers and strings in binary layouts.
 //!
 //! Source: <https://www.inf.puc-rio.br/~roberto/struct/>.
 
@@ -12,14 +12,14 @@ use crate::meter::Meter;
 pub(super) const FUNCTIONS: &[(&str, Native)] =
     &[("pack", pack), ("size", size), ("unpack", unpack)];
 
-/// The largest integer, in bytes; what is beyond eight is padding.
+/// The maximum size of an integer in bytes. Bytes after the eighth are padding.
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment of `!` without a number.
 const ALIGNMENT: usize = 8;
-/// The most results of one call.
+/// The maximum number of values that one call returns.
 const RESULTS_MAX: usize = 4000;
 
-/// What a format describes, item by item.
+/// A parser of a format string, with the current byte order and alignment.
 struct Format<'f> {
     rest: &'f [u8],
     big_endian: bool,
@@ -32,7 +32,7 @@ impl<'f> Format<'f> {
         Format { rest: &format[..end], big_endian: false, align: 1 }
     }
 
-    /// The next option and the size of its item.
+    /// Returns the next option and the size of its item in bytes.
     fn next(&mut self) -> Answer<Option<(u8, usize)>> {
         let Some((&option, rest)) = self.rest.split_first() else { return Ok(None) };
         self.rest = rest;
@@ -67,7 +67,7 @@ impl<'f> Format<'f> {
         Ok(number.ok_or("integral size overflow")? as usize)
     }
 
-    /// How many bytes are left out in front of an item.
+    /// Returns the number of padding bytes before an item at `position`.
     fn padding(&self, position: usize, option: u8, size: usize) -> usize {
         if size == 0 || option == b'c' {
             return 0;
@@ -76,7 +76,7 @@ impl<'f> Format<'f> {
         size.wrapping_sub(position & size.wrapping_sub(1)) & size.wrapping_sub(1)
     }
 
-    /// An option that describes no item.
+    /// Applies an option that has no item: a space, a byte order or an alignment.
     fn control(&mut self, option: u8, function: &str) -> Answer<()> {
         match option {
             b' ' => {}
@@ -109,7 +109,7 @@ fn is_integer(option: u8) -> bool {
     b"bBhHlLTiI".contains(&option)
 }
 
-/// Arguments that are missing count as nil.
+/// `struct.pack`. A missing argument is treated as nil.
 fn pack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     let mut args = args.clone();
     args.push_back(Value::Nil);
@@ -186,12 +186,12 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
             b'x' => {}
             b'f' => {
                 let bytes = format.ordered(item.to_vec());
-                let value = f32::from_le_bytes(bytes.try_into().expect("an item of four bytes"));
+                let value = f32::from_le_bytes(bytes.try_into().expect("a float has four bytes"));
                 results.push(Value::Number(value.into()));
             }
             b'd' => {
                 let bytes = format.ordered(item.to_vec());
-                let value = f64::from_le_bytes(bytes.try_into().expect("an item of eight bytes"));
+                let value = f64::from_le_bytes(bytes.try_into().expect("a double has eight bytes"));
                 results.push(Value::Number(value));
             }
             b'c' => {
@@ -218,7 +218,7 @@ fn unpack(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     Ok(results.into_iter().collect())
 }
 
-/// The integer whose bytes are in little-endian order.
+/// Decodes a little-endian integer.
 fn integer_of(bytes: &[u8], is_signed: bool) -> f64 {
     let folded =
         bytes.iter().take(8).rev().fold(0_u64, |value, byte| value << 8 | u64::from(*byte));

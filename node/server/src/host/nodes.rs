@@ -1,4 +1,4 @@
-//! Several nodes, each on a thread of its own.
+//! The supervisor of a multi-node host: runs each node on its own thread and restarts failed nodes.
 
 use std::time::Duration;
 
@@ -20,12 +20,13 @@ use crate::system::SystemEntropy;
 /// Bounds of the backoff between restarts of a node that keeps failing to start.
 const RESTART_DELAY_MIN: Duration = Duration::from_secs(5);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(20);
-/// How long a node that stops is alone in that: usually until it is done.
+/// How long to wait for a node to stop before also stopping the next one.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// What the main thread of a process usually has, where a node by itself lives.
+/// The stack size of a node thread. Matches the usual main thread stack, on which a single node
+/// runs.
 const STACK_BYTES: usize = 8 << 20;
 
-/// The nodes of a process, as its main thread sees them.
+/// Starts, restarts and stops the nodes of a process. Runs on the main thread.
 pub(super) struct Nodes {
     seats: Vec<Seat>,
     logging: Logging,
@@ -35,10 +36,10 @@ pub(super) struct Nodes {
     reports: UnboundedReceiver<(usize, Report)>,
 }
 
-/// Where a node lives, again and again.
+/// The state of one node that is kept across restarts.
 struct Seat {
     config: Config,
-    /// What it allocates comes from here, so that it can be told from what the others do.
+    /// The node's jemalloc arena, which separates its memory usage from that of other nodes.
     arena: Option<Arena>,
     stop: watch::Sender<bool>,
     state: State,
@@ -48,22 +49,22 @@ struct Seat {
 enum State {
     Starting,
     Running,
-    /// It was asked to stop, and did.
+    /// The node shut down on request.
     Stopped,
-    /// It is to be started again soon, if others run that long.
+    /// The node failed and will be restarted, unless the process exits first.
     Failed(anyhow::Result<Exit>),
 }
 
-/// What a thread tells of its node.
+/// A lifecycle event of a node, sent to the supervisor.
 enum Report {
     Ready,
     Ended(anyhow::Result<Exit>),
-    /// It has failed long enough ago.
+    /// The restart backoff has elapsed.
     Due,
 }
 
 impl Nodes {
-    /// Runs a node for each of several configurations until none is left.
+    /// Runs one node per configuration until none is starting or running.
     pub(super) fn run(
         configs: Vec<Config>,
         logging: &Logging,
@@ -112,8 +113,8 @@ impl Nodes {
         failure.unwrap_or(Ok(Exit::Shutdown))
     }
 
-    /// Stops one after the other. Those that are only starting have nothing to hand over, and end with
-    /// the process.
+    /// Stops the nodes one at a time. Does not wait for nodes that are still starting, because they
+    /// have no leadership to transfer.
     async fn stop_all(&mut self) {
         for at in 0..self.seats.len() {
             self.seats[at].stop.send_replace(true);
@@ -130,7 +131,7 @@ impl Nodes {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is where nodes get their threads")]
+    #[expect(clippy::disallowed_methods, reason = "the supervisor spawns the node threads")]
     fn start(&mut self, at: usize) {
         let (count, descriptors) = (self.seats.len(), self.descriptors);
         let seat = &mut self.seats[at];
@@ -145,22 +146,22 @@ impl Nodes {
             let stopped = || {
                 let mut stop = stop.clone();
                 async move {
-                    // If nobody can ask any more, the process is ending.
+                    // A dropped sender means that the process is exiting.
                     let _ = stop.wait_for(|is_asked| *is_asked).await;
                 }
             };
-            // Nobody listens any more while the process ends.
+            // The receiver is gone while the process exits.
             let report = |report| drop(reporter.send((at, report)));
             let outcome = run_node(&config, (process, &board), stopped, || report(Report::Ready));
             report(Report::Ended(outcome));
         };
         if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {
-            let error = anyhow::Error::new(error).context("start the thread of a node");
+            let error = anyhow::Error::new(error).context("failed to spawn a node thread");
             self.take(at, Report::Ended(Err(error)));
         }
     }
 
-    /// Notes what has become of a node, and has it started again if it has failed.
+    /// Updates the state of a node and schedules a restart if it failed.
     fn take(&mut self, at: usize, report: Report) {
         let port = self.seats[at].config.port();
         self.seats[at].state = match report {
@@ -169,19 +170,17 @@ impl Nodes {
                 State::Running
             }
             Report::Ended(Ok(Exit::Shutdown | Exit::Restart)) => {
-                tracing::info!("the node on port {port} has stopped");
+                tracing::info!(port, "node stopped");
                 State::Stopped
             }
             Report::Ended(outcome) => {
                 let why = match &outcome {
-                    Ok(_) => "its storage has failed".to_owned(),
+                    Ok(_) => "storage failure".to_owned(),
                     Err(error) => format!("{error:#}"),
                 };
                 let delay = self.seats[at].restart_backoff.next_delay();
                 let seconds = delay.as_secs();
-                tracing::error!(
-                    "the node on port {port} is down: {why}; next attempt in {seconds} s"
-                );
+                tracing::error!(port, reason = %why, retry_in_seconds = seconds, "node is down");
                 let reporter = self.reporter.clone();
                 tokio::spawn(async move {
                     sleep(delay).await;
@@ -189,7 +188,7 @@ impl Nodes {
                 });
                 State::Failed(outcome)
             }
-            // Nothing is started any more.
+            // Reached only during shutdown, when nodes are no longer restarted.
             Report::Due => return,
         };
     }
@@ -200,5 +199,5 @@ impl Nodes {
 }
 
 async fn next(reports: &mut UnboundedReceiver<(usize, Report)>) -> (usize, Report) {
-    reports.recv().await.expect("the nodes that are looked after have the other end too")
+    reports.recv().await.expect("the supervisor holds a sender")
 }

@@ -1,4 +1,4 @@
-//! Hands log lines to whoever sends them to a collector.
+//! A `tracing` layer that copies log records to the OTLP export queue.
 
 use std::fmt::{Debug, Write as _};
 
@@ -24,7 +24,7 @@ impl Forward {
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Forward {
-    /// A span says which node speaks.
+    /// Stores the span's fields, which identify the node, for attaching to its events.
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
         let mut words = Words::default();
         attributes.record(&mut words);
@@ -54,7 +54,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Forward {
     }
 }
 
-/// What an event or a span says.
+/// Collects the message and fields of an event or span.
 #[derive(Default)]
 struct Words {
     text: String,
@@ -71,7 +71,7 @@ impl Visit for Words {
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         match field.name() {
-            "message" => write!(self.text, "{value:?}").expect("a string takes everything"),
+            "message" => write!(self.text, "{value:?}").expect("writing to a String cannot fail"),
             name => self.fields.push((name, format!("{value:?}"))),
         }
     }

@@ -1,4 +1,4 @@
-//! What `CLUSTER` answers on a node that is alone, and what it refuses.
+//! `CLUSTER` subcommands on a standalone node, and their error replies.
 
 use crate::node::Machine;
 use crate::{Fleet, plan};
@@ -37,7 +37,7 @@ fn wrong_requests_are_refused_in_the_words_of_redis() {
         ),
         (
             "CLUSTER FORM {}",
-            "-ERR the plan is not valid JSON for a plan: missing field `cluster_id` at line 1 column 2",
+            "-ERR invalid plan JSON: missing field `cluster_id` at line 1 column 2",
         ),
         ("CLUSTER MEET x 7000", "-ERR Invalid node address specified: x:7000"),
         ("CLUSTER MEET 127.0.0.1 x", "-ERR Invalid TCP base port specified: x"),
@@ -47,7 +47,7 @@ fn wrong_requests_are_refused_in_the_words_of_redis() {
         ("CLUSTER RESET", "OK"),
         (
             "CLUSTER INVITE x 10.0.0.1 7000 17000",
-            "-ERR Invalid node: an id is 40 hexadecimal digits",
+            "-ERR Invalid node: an ID must be 40 hexadecimal digits",
         ),
     ];
     for (request, reply) in table {
@@ -112,9 +112,9 @@ fn a_node_with_keys_takes_no_plan_and_keeps_them() {
     let refused = client.ask(&["CLUSTER", "FORM", &fleet.plan.to_json()]);
     assert_eq!(
         refused,
-        "-ERR this node holds 1 keys, and only an empty one can be given a plan: empty it with FLUSHALL"
+        "-ERR this node holds 1 keys, but only an empty node can accept a plan: empty it with FLUSHALL"
     );
-    // Nothing is held back any longer, and nothing was lost.
+    // The node still serves requests and has lost nothing.
     assert_eq!(client.ask(&["GET", "a"]), "1");
     assert_eq!(client.ask(&["SET", "a", "2"]), "OK");
     assert_eq!(client.ask(&["FLUSHALL"]), "OK");
@@ -128,7 +128,7 @@ fn a_plan_for_others_or_without_a_secret_is_refused() {
         |plan: &quoris_topology::Plan| fleet.machines[0].ask(&["CLUSTER", "FORM", &plan.to_json()]);
     let other = plan(&fleet.machines[1..], 0, 1);
     let id = fleet.machines[0].id();
-    let expected = format!("-ERR this is node {id}, which the plan does not know");
+    let expected = format!("-ERR this node ({id}) is not part of the plan");
     assert_eq!(form(&other), expected);
     let expected = "-ERR the plan needs a secret of visible ASCII characters";
     assert_eq!(form(&fleet.plan.without_secret()), expected);

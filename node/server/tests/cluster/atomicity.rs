@@ -1,15 +1,15 @@
-//! Transactions and waiting clients when the leader changes.
+//! Transactions, blocked clients and running scripts across a leadership change.
 
 use crate::{Fleet, until};
 
-/// Makes another member of the first shard its leader; returns which.
+/// Transfers leadership of shard 0 to the next machine and returns its index.
 fn change_leader(fleet: &Fleet, from: usize) -> usize {
     let to = (from + 1) % fleet.machines.len();
     until("another node leads", || {
         if fleet.leader(0) == Some(to) {
             return Some(to);
         }
-        // It may be refused while the follower lags: then again.
+        // The transfer is rejected while the follower lags, so it is retried.
         let _ = fleet.try_ask(to, &["CLUSTER", "FAILOVER"]);
         None
     })
@@ -45,7 +45,7 @@ fn those_who_wait_are_sent_to_the_new_leader() {
     let heir = change_leader(&fleet, leader);
     let address = format!("127.0.0.1:{}", fleet.machines[heir].port);
     assert_eq!(waiting.next(), format!("-MOVED 11562 {address}"));
-    assert_eq!(waiting.ask(&["PING"]), "PONG", "the connection is of use to them");
+    assert_eq!(waiting.ask(&["PING"]), "PONG", "the connection stays usable");
     assert_eq!(fleet.insist(leader, &["RPUSH", "l", "a"]), "1");
     assert_eq!(fleet.insist(leader, &["LRANGE", "l", "0", "-1"]), "[a]");
 }
@@ -79,7 +79,7 @@ fn a_script_that_reads_costs_its_node_no_leadership_and_ends_with_it() {
     until("the script counts as busy", || {
         fleet.try_ask(leader, &["PING"])?.starts_with("-BUSY").then_some(())
     });
-    // Each look takes so long that without heartbeats there would be several elections.
+    // The polling takes long enough that missing heartbeats would cause several elections.
     let mut looks = 0;
     until("the followers have looked for a leader often", || {
         let role = fleet.try_ask(follower, &["ROLE"])?;

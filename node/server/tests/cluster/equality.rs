@@ -1,9 +1,9 @@
-//! Replicas find out that one of them differs.
+//! Replica divergence: detection by `CLUSTER VERIFY`, and repair.
 
 use crate::wire::Wire;
 use crate::{Fleet, LOOK, until};
 
-/// What a replica itself holds under a key, if it answers.
+/// Reads a key from one replica with `READONLY`.
 fn held(fleet: &Fleet, at: usize, key: &str) -> Option<String> {
     let mut reader = Wire::connect(fleet.machines[at].port).ok()?;
     reader.try_ask(&["READONLY"]).ok()?;
@@ -11,27 +11,28 @@ fn held(fleet: &Fleet, at: usize, key: &str) -> Option<String> {
 }
 
 fn spoil(fleet: &Fleet, at: usize) {
-    // Else the right value may come behind the wrong one.
+    // Otherwise replication could overwrite the corrupt value.
     until("the state is up to date", || (held(fleet, at, "k7")? == "7").then_some(()));
     fleet.machines[at].spoil(&["SET", "k7", "wrong"]);
-    until("the state is spoilt", || (held(fleet, at, "k7")? == "wrong").then_some(()));
+    until("the replica is corrupt", || (held(fleet, at, "k7")? == "wrong").then_some(()));
 }
 
-/// Has the replicas compare until all know of all, and returns what each of them then says: how many
-/// are equal, which are wrong, and which differ without a majority.
+/// Runs `CLUSTER VERIFY` and returns each replica's result as `equal/wrong/undecided`: the number
+/// of equal replicas, the IDs of diverged ones, and the IDs of those that differ without a quorum
+/// to decide.
 fn compared(fleet: &Fleet) -> Vec<String> {
     until("all have compared", || {
         let leader = fleet.leader(0)?;
         let before = fleet.try_ask(leader, &["INFO", "replication"])?;
         let before: u64 = field(&before, "quoris_applied_index").parse().expect("a number");
         (fleet.try_ask(leader, &["CLUSTER", "VERIFY"])? == "OK").then_some(())?;
-        // A replica may have sat it out; then the next round will do.
+        // If a replica skipped this round, the outer loop starts another.
         (0..500).find_map(|_| outcomes(fleet, before))
     })
 }
 
-/// What the replicas say about the same entry behind `before`, once they know of each other.
-#[expect(clippy::disallowed_methods, reason = "a test looks at other threads' nodes")]
+/// Returns the replicas' results once all have a complete one for the same index after `before`.
+#[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
 fn outcomes(fleet: &Fleet, before: u64) -> Option<Vec<String>> {
     std::thread::sleep(LOOK);
     let infos = (0..fleet.machines.len()).map(|at| fleet.try_ask(at, &["CLUSTER", "INFO"]));
@@ -66,11 +67,11 @@ fn a_replica_that_differs_is_found_and_comes_back_equal() {
         let leader = fleet.wait_for_leader(0);
         let wrong = if leads { leader } else { (leader + 1) % 3 };
         spoil(&fleet, wrong);
-        // Its disk is as wrong as its memory, so that to start again would not help.
+        // Persist the corruption, so that a plain restart cannot repair it.
         assert_eq!(fleet.machines[wrong].ask(&["SAVE"]), "OK");
         assert_eq!(fleet.insist(leader, &["CLUSTER", "VERIFY"]), "OK");
         until("the state is right again", || (held(&fleet, wrong, "k7")? == "7").then_some(()));
-        // It goes on from there.
+        // The repaired replica keeps applying writes.
         assert_eq!(fleet.insist(wrong, &["INCR", "k8"]), if leads { "10" } else { "9" });
         fleet.wait_until_whole(&[0, 1, 2]);
         until("all are equal", || (compared(&fleet) == ["3//"; 3]).then_some(()));
@@ -84,7 +85,7 @@ fn two_replicas_that_differ_both_say_so_and_go_on() {
     let leader = fleet.wait_for_leader(0);
     spoil(&fleet, 1 - leader);
     for said in compared(&fleet) {
-        let both = said.strip_prefix("0//").expect("nobody is right or wrong");
+        let both = said.strip_prefix("0//").expect("two replicas have no quorum to decide");
         assert!(fleet.machines.iter().all(|machine| both.contains(&machine.id())), "{both}");
     }
     assert_eq!(fleet.insist(0, &["GET", "k7"]), "7");

@@ -1,4 +1,4 @@
-//! Scripts on followers, which know nothing of what the leader has been sent.
+//! Scripts on followers, which use a node-local script cache.
 
 use crate::{Fleet, until};
 
@@ -35,7 +35,7 @@ fn a_follower_takes_and_runs_scripts_that_need_no_keys() {
         refused.starts_with("-READONLY You can't write against a read only replica. script: "),
         "{refused}"
     );
-    // The leader has heard of none of them, and goes on.
+    // The leader is unaffected.
     until("the leader answers", || {
         let reply = fleet.try_ask(leader, &["SCRIPT", "EXISTS", SHA])?;
         reply.starts_with('[').then_some(())

@@ -1,4 +1,5 @@
-//! Functions are those of the whole cluster, whichever node heard of them, and whatever dies.
+//! Function libraries are replicated to every shard, whichever node receives them, and survive
+//! crashes.
 
 use crate::{Fleet, until};
 
@@ -10,13 +11,13 @@ fn leaders(fleet: &Fleet) -> [usize; 3] {
     SHARDS.map(|shard| fleet.wait_for_leader(shard))
 }
 
-/// What the leaders of all shards answer.
+/// Sends a command to every shard leader.
 fn ask_all(fleet: &Fleet, words: &[&str]) -> [String; 3] {
     SHARDS.map(|shard| insist_on(fleet, shard, words))
 }
 
-/// What the leader of a shard answers, if need be once an election is over: on a busy machine there
-/// can be one at any time.
+/// Sends a command to a shard's leader, retrying during elections, which a loaded machine can
+/// trigger at any time.
 fn insist_on(fleet: &Fleet, shard: usize, words: &[&str]) -> String {
     const NOT_NOW: [&str; 4] = ["-TRYAGAIN", "-READONLY", "-CLUSTERDOWN", "-ERR outcome unknown"];
     until("the shard answers", || {
@@ -25,7 +26,7 @@ fn insist_on(fleet: &Fleet, shard: usize, words: &[&str]) -> String {
     })
 }
 
-/// Waits until the leaders of these shards answer this.
+/// Waits until the leader of each of `shards` replies with `expected`.
 fn await_all(fleet: &Fleet, shards: &[usize], words: &[&str], expected: &str) {
     for shard in shards {
         until("the shard has the functions of the cluster", || {
@@ -41,11 +42,12 @@ fn a_library_that_any_shard_is_given_is_on_all_of_them() {
     assert_eq!(insist_on(&fleet, 0, &["FUNCTION", "LOAD", ONE]), "one");
     await_all(&fleet, &SHARDS, &["FCALL", "one", "0"], "first");
 
-    // Clients send it to every shard. It is accepted where it came from elsewhere, and once.
+    // Cluster clients send FUNCTION LOAD to every shard, so a shard that received the library by
+    // propagation accepts it once more.
     let again = ask_all(&fleet, &["FUNCTION", "LOAD", ONE]);
     let exists = "-ERR Library 'one' already exists";
     assert_eq!(again.map(|reply| reply == "one"), [false, true, true]);
-    until("that has been noted", || {
+    until("the acceptance is recorded", || {
         let again = ask_all(&fleet, &["FUNCTION", "LOAD", ONE]);
         again.iter().all(|reply| reply == exists).then_some(())
     });
@@ -55,7 +57,7 @@ fn a_library_that_any_shard_is_given_is_on_all_of_them() {
     await_all(&fleet, &SHARDS, &["FCALL", "one", "0"], "other");
     assert_eq!(ask_all(&fleet, &["FUNCTION", "LOAD", "REPLACE", ONE]), ["one"; 3]);
 
-    // A new leader has it, and so has a node that was away.
+    // The library survives a failover and reaches a restarted node.
     let dead = fleet.wait_for_leader(1);
     fleet.machines[dead].crash();
     await_all(&fleet, &SHARDS, &["FCALL", "one", "0"], "first");
@@ -69,9 +71,9 @@ fn a_library_that_any_shard_is_given_is_on_all_of_them() {
         let dump = |at: usize| fleet.try_ask(at, &["FUNCTION", "DUMP"]);
         (1..9).all(|at| dump(at) == dump(0)).then_some(())
     });
-    // Deleting is answered like that too.
+    // FUNCTION DELETE likewise succeeds once per shard.
     assert_eq!(ask_all(&fleet, &["FUNCTION", "DELETE", "two"]), ["OK"; 3]);
-    until("that has been noted", || {
+    until("the acceptance is recorded", || {
         let again = ask_all(&fleet, &["FUNCTION", "DELETE", "two"]);
         again.iter().all(|reply| reply == "-ERR Library not found").then_some(())
     });
@@ -117,7 +119,7 @@ fn changes_on_several_shards_at_once_leave_all_of_them_alike() {
         (is_whole && dumps.iter().all(|dump| *dump == dumps[0])).then_some(())
     });
 
-    // Of two that want the same name for a function, one gets it.
+    // Only one of two libraries can register the same function name.
     let rival = |name: &str| {
         format!("#!lua name={name}\nredis.register_function('rival', function() return 1 end)")
     };
@@ -128,7 +130,7 @@ fn changes_on_several_shards_at_once_leave_all_of_them_alike() {
     assert_eq!(refused.count(), 1, "{replies:?}");
     await_all(&fleet, &SHARDS, &["FCALL", "rival", "0"], "1");
 
-    // What the cluster has to agree upon is no part of a transaction of one shard.
+    // A cluster-wide change cannot be part of a single-shard transaction.
     assert_eq!(wires[2].ask(&["MULTI"]), "OK");
     let refused = "-ERR This command cannot be part of a transaction";
     assert_eq!(wires[2].ask(&["FUNCTION", "LOAD", &rival("third")]), refused);

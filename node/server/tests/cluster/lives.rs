@@ -1,4 +1,4 @@
-//! What happens to a cluster in its life.
+//! Cluster lifecycle: bootstrap, failover, power loss and address changes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::{Fleet, plan, until};
 #[test]
 fn lonely_nodes_become_a_cluster_that_serves_through_any_of_them() {
     let fleet = Fleet::formed(6, 2);
-    // Slots of `a` and `b` lie in different shards of two.
+    // `a` and `b` belong to different shards.
     for at in 0..6 {
         let value = format!("by {at}");
         for key in ["a", "b"] {
@@ -37,13 +37,13 @@ fn a_leader_that_dies_is_replaced_and_no_acknowledged_write_is_missing() {
     for n in 0..40 {
         assert_eq!(fleet.insist(other, &["GET", &format!("k{n}")]), n.to_string());
     }
-    // It is back, follows, and has caught up with what it missed.
+    // The old leader rejoins and catches up.
     fleet.machines[dead].power_on();
     fleet.wait_until_whole(&[0, 1, 2]);
     let mut reader = fleet.machines[dead].connect();
     assert_eq!(reader.ask(&["READONLY"]), "OK");
     until("the node has caught up", || (reader.ask(&["GET", "k39"]) == "39").then_some(()));
-    // Without READONLY it sends clients on.
+    // Without READONLY, a follower redirects.
     let reply = fleet.machines[dead].ask(&["GET", "k39"]);
     assert!(reply.starts_with("-MOVED ") || fleet.leader(0) == Some(dead), "{reply}");
 }
@@ -51,7 +51,7 @@ fn a_leader_that_dies_is_replaced_and_no_acknowledged_write_is_missing() {
 #[test]
 fn a_large_value_reaches_every_node_and_outlives_the_leader() {
     let mut fleet = Fleet::formed(3, 2);
-    // Thirty times what travels in one piece.
+    // About 30 replication chunks.
     let value = "0123456789abcdef".repeat(1 << 20);
     assert_eq!(fleet.insist(0, &["SET", "large", &value]), "OK");
     assert_eq!(fleet.insist(0, &["SET", "small", "behind it"]), "OK");
@@ -72,7 +72,7 @@ fn scripts_keep_to_the_slot_of_their_keys_where_there_are_several_shards() {
     let fleet = Fleet::formed(2, 0);
     let declared = ["EVAL", "return redis.call('SET', KEYS[1], 'v')", "1", "a"];
     assert_eq!(fleet.insist(0, &declared), "OK");
-    // Slots of `a` and `b` lie in different shards of two.
+    // `a` and `b` belong to different shards.
     let foreign = ["EVAL", "return redis.call('SET', 'b', 'v')", "1", "a"];
     let replies = [0, 1].map(|at| fleet.machines[at].ask(&foreign));
     let refused = |reply: &String| reply.contains("keys that do not hash to the same slot");
@@ -133,7 +133,7 @@ fn a_power_cut_right_after_the_plan_was_taken_only_delays_the_cluster() {
 fn a_plan_may_reach_the_nodes_late_and_more_than_once() {
     let fleet = Fleet::lonely(3, 2);
     let form = |at: usize| fleet.machines[at].ask(&["CLUSTER", "FORM", &fleet.plan.to_json()]);
-    // The one that founds the groups is the last to hear of it.
+    // Node 0, which bootstraps the Raft groups, receives the plan last.
     for at in [2, 2, 1, 2, 0, 1] {
         assert_eq!(until_taken(|| form(at)), "OK");
     }
@@ -143,12 +143,12 @@ fn a_plan_may_reach_the_nodes_late_and_more_than_once() {
     let refused = fleet.machines[1].ask(&["CLUSTER", "FORM", &other]);
     let cluster = fleet.plan.cluster_id;
     assert!(
-        refused.starts_with(&format!("-ERR this node belongs to cluster {cluster} already")),
+        refused.starts_with(&format!("-ERR this node already belongs to cluster {cluster}")),
         "{refused}"
     );
 }
 
-/// A node that restarts may close the connection; the sender of a plan then tries again.
+/// Retries `form`, because a node that restarts to apply the plan may close the connection.
 fn until_taken(mut form: impl FnMut() -> String) -> String {
     let mut attempt = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut form)).ok();
     until("the node answers", &mut attempt)
@@ -164,13 +164,13 @@ fn nodes_that_moved_are_found_again_even_after_all_were_down() {
         fleet.machines[at].power_on();
         let own = fleet.machines[at].port;
         for seen_by in 0..3 {
-            until("everybody knows where the node is now", || {
+            until("all nodes know the new address", || {
                 let nodes = fleet.try_ask(seen_by, &["CLUSTER", "NODES"])?;
                 nodes.contains(&format!("127.0.0.1:{own}@")).then_some(())
             });
         }
     }
-    // Nobody is where the plan says any more.
+    // Every address in the bootstrap plan is now stale.
     for machine in &mut fleet.machines {
         machine.crash();
     }
@@ -193,7 +193,7 @@ fn a_follower_leads_when_it_is_asked_to() {
         assert_eq!(fleet.machines[follower].ask(&failover), "OK");
         until("the follower leads", || (fleet.leader(0) == Some(follower)).then_some(()));
         for seen_by in 0..3 {
-            until("everybody sends clients there", || {
+            until("all nodes report the new leader", || {
                 let slots = fleet.try_ask(seen_by, &["CLUSTER", "SLOTS"])?;
                 let port = fleet.machines[follower].port;
                 slots.starts_with(&format!("[[0 16383 [127.0.0.1 {port} ")).then_some(())
@@ -213,7 +213,7 @@ fn a_minority_acknowledges_nothing_and_stops_answering() {
     }
     let mut writer = fleet.machines[leader].connect();
     writer.be_patient_for(Duration::from_millis(500));
-    // It may wait for the others to come back, but it must not say that it is done.
+    // The write may block until a quorum returns, but it must not be acknowledged.
     let written = writer.try_ask(&["SET", "a", "2"]);
     assert!(!matches!(written.as_deref(), Ok("OK")), "a write was acknowledged by one of three");
     until("the lease has run out", || {

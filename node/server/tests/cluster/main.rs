@@ -1,5 +1,5 @@
-//! Nodes that become a cluster, lose members and get them back, as clients see it. Over real
-//! sockets, on disks that forget what was not synced.
+//! In-process cluster tests: bootstrap, crashes and recovery as seen by clients, over real sockets
+//! and with in-memory disks that lose unsynced data.
 
 mod answers;
 mod atomicity;
@@ -18,27 +18,26 @@ use quoris_topology::{Address, ClusterId, NodeId, Plan, PlanOptions, Secret, Sha
 use crate::node::Machine;
 use crate::wire::Wire;
 
-/// Longer than anything here takes, however busy the machine is.
+/// Generous enough for a heavily loaded machine.
 const PATIENCE: Duration = Duration::from_mins(1);
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Several machines that are meant to be one cluster.
+/// The machines of one cluster, before or after bootstrap.
 pub struct Fleet {
-    /// Where they run.
     pub machines: Vec<Machine>,
-    /// What they were or will be told; its nodes are in the order of the machines.
+    /// The bootstrap plan. Its nodes are in the same order as `machines`.
     pub plan: Plan,
 }
 
 impl Fleet {
-    /// Lonely nodes, and a plan for them.
+    /// Starts standalone nodes and builds a plan for them, without sending it.
     pub fn lonely(nodes: usize, replicas_per_shard: usize) -> Fleet {
         let machines: Vec<_> = (1..=nodes).map(|at| Machine::start(at as u64, &[])).collect();
         let plan = plan(&machines, replicas_per_shard, 1);
         Fleet { machines, plan }
     }
 
-    /// A whole cluster.
+    /// Starts nodes, bootstraps them and waits until the cluster is healthy.
     pub fn formed(nodes: usize, replicas_per_shard: usize) -> Fleet {
         let fleet = Fleet::lonely(nodes, replicas_per_shard);
         for machine in &fleet.machines {
@@ -49,8 +48,8 @@ impl Fleet {
         fleet
     }
 
-    /// Waits until these nodes agree that all of them are in the cluster and that every shard has
-    /// a leader.
+    /// Waits until the `running` nodes report a healthy cluster with all members, and every shard
+    /// has a leader.
     pub fn wait_until_whole(&self, running: &[usize]) {
         for at in running {
             until("the node sees the whole cluster", || {
@@ -64,7 +63,7 @@ impl Fleet {
         }
     }
 
-    /// The member of a shard that says that it leads it.
+    /// Returns the member of `shard` that reports itself as leader.
     pub fn leader(&self, shard: usize) -> Option<usize> {
         self.members(shard).find(|at| {
             let role = self.try_ask(*at, &["ROLE"]);
@@ -72,23 +71,23 @@ impl Fleet {
         })
     }
 
-    /// Waits for a shard's leader.
     pub fn wait_for_leader(&self, shard: usize) -> usize {
         until("the shard has a leader", || self.leader(shard))
     }
 
-    /// The machines of a shard.
+    /// Returns the machine indexes of a shard.
     pub fn members(&self, shard: usize) -> impl Iterator<Item = usize> + '_ {
         let shard = self.plan.shards[shard].id;
         (0..self.machines.len()).filter(move |at| self.plan.nodes[*at].shard == shard)
     }
 
-    /// Asks a node that may be down.
+    /// Sends a command to a node, or returns `None` if it is unreachable.
     pub fn try_ask(&self, at: usize, words: &[&str]) -> Option<String> {
         Wire::connect(self.machines[at].port).ok()?.try_ask(words).ok()
     }
 
-    /// Sends a command to `at` and follows redirections, again and again until it succeeds.
+    /// Sends a command to node `at`, following redirects and retrying until the reply is not an
+    /// error.
     pub fn insist(&self, at: usize, words: &[&str]) -> String {
         until("the command succeeds", || {
             let mut port = self.machines[at].port;
@@ -107,7 +106,7 @@ impl Fleet {
     }
 }
 
-/// The plan of a cluster of these machines; `number` tells plans apart.
+/// Builds a bootstrap plan for `machines`. `number` determines the cluster ID.
 pub fn plan(machines: &[Machine], replicas_per_shard: usize, number: u8) -> Plan {
     let mut shard = 0;
     let options = PlanOptions {
@@ -128,15 +127,15 @@ pub fn plan(machines: &[Machine], replicas_per_shard: usize, number: u8) -> Plan
     Plan::new(nodes.collect(), options).expect("the machines fit the shards")
 }
 
-/// Looks again and again until there is something to see.
-#[expect(clippy::disallowed_methods, reason = "a test looks at other threads' nodes")]
+/// Polls until `poll` returns `Some`. Panics on timeout.
+#[expect(clippy::disallowed_methods, reason = "the test polls nodes on other threads in real time")]
 pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = std::time::Instant::now();
     loop {
         if let Some(seen) = look() {
             return seen;
         }
-        assert!(start.elapsed() < PATIENCE, "waited too long until {what}");
+        assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");
         std::thread::sleep(LOOK);
     }
 }

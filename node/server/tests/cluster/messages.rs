@@ -1,11 +1,11 @@
-//! What clients of different nodes say to each other.
+//! Pub/sub, keyspace notifications and cache invalidation across nodes.
 
 use quoris_engine::Slot;
 
 use crate::wire::Wire;
 use crate::{Fleet, until};
 
-/// A client of a node that has subscribed to something.
+/// Connects to node `at`, sends a subscribe command and checks the confirmation.
 fn subscriber(fleet: &Fleet, at: usize, words: &[&str]) -> Wire {
     let mut wire = fleet.machines[at].connect();
     let confirmed = wire.ask(words);
@@ -23,7 +23,7 @@ fn what_is_published_anywhere_reaches_subscribers_everywhere() {
     let mut deaf = subscriber(&fleet, 2, &["SUBSCRIBE", "other"]);
     for at in 0..6 {
         let mut publisher = fleet.machines[at].connect();
-        // Only those on the publisher's node are counted, as in Redis Cluster.
+        // As in Redis Cluster, the reply counts only subscribers on the publisher's node.
         let here = if at == 4 { "2" } else { "1" };
         for n in 0..20 {
             assert_eq!(publisher.ask(&["PUBLISH", "news", &format!("{at}.{n}")]), here);
@@ -42,7 +42,7 @@ fn what_is_published_anywhere_reaches_subscribers_everywhere() {
 #[test]
 fn a_subscription_counts_everywhere_from_its_confirmation_on() {
     let fleet = Fleet::formed(3, 2);
-    // By then, every node has a stream to every other.
+    // Wait until the pub/sub streams between the nodes are established.
     let mut first = subscriber(&fleet, 0, &["SUBSCRIBE", "ready"]);
     for at in 1..3 {
         until("the nodes have met", || {
@@ -75,7 +75,7 @@ fn channels_of_a_shard_stay_in_it() {
     let (here, there): (Vec<_>, Vec<_>) =
         (0..6).partition(|at| fleet.members(shard_of("a")).any(|member| member == *at));
     let leader = fleet.wait_for_leader(shard_of("a"));
-    // Any node of the shard takes subscribers and messages, whoever leads it.
+    // Followers also accept SSUBSCRIBE and SPUBLISH.
     let mut listeners: Vec<_> =
         here.iter().map(|at| subscriber(&fleet, *at, &["SSUBSCRIBE", "a"])).collect();
     for at in &here {

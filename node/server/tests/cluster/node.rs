@@ -1,5 +1,5 @@
-//! Nodes in this process that can be killed: each has a thread and a runtime of its own, and a
-//! disk in memory that loses what was not synced.
+//! In-process nodes that can be crashed. Each has its own thread and runtime, and an in-memory disk
+//! that loses unsynced data.
 
 use std::cell::Cell;
 use std::net::TcpListener;
@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::wire::Wire;
 
-/// Different numbers for every node, the same in every run.
+/// Deterministic entropy, with a distinct sequence for each node.
 struct Counting(Cell<u64>);
 
 impl Entropy for Counting {
@@ -32,7 +32,7 @@ impl Entropy for Counting {
     }
 }
 
-/// One machine, running or not.
+/// A node's ports and disk, which persist across crashes.
 pub struct Machine {
     pub port: u16,
     pub bus_port: u16,
@@ -49,7 +49,7 @@ struct Life {
 }
 
 impl Machine {
-    /// A new machine with a running node.
+    /// Creates a machine and starts its node.
     pub fn start(number: u64, flags: &[&str]) -> Machine {
         let mut machine = Machine {
             port: free_port(),
@@ -63,7 +63,7 @@ impl Machine {
         machine
     }
 
-    /// Starts the node on what is on the disk. It answers on return.
+    /// Starts the node from the current disk contents and waits until it is ready.
     #[expect(clippy::disallowed_methods, reason = "every node has a thread, as its process would")]
     pub fn power_on(&mut self) {
         let (kill, killed) = oneshot::channel();
@@ -81,23 +81,23 @@ impl Machine {
                     () = live(&disk, number, config, &ready, &mut spoilt) => {}
                 }
             });
-            // Whatever the node was about to do, it does not do any more.
+            // Abandon the node's pending tasks, as a crash would.
             runtime.shutdown_background();
         });
         self.life = Some(Life { kill, spoil, thread });
         started.recv().expect("the node starts");
     }
 
-    /// Cuts the power: the node is gone at once, and with it what was not synced.
+    /// Simulates a power loss: stops the node immediately and discards unsynced data.
     pub fn crash(&mut self) {
         let Life { kill, thread, .. } = self.life.take().expect("the node runs");
-        // A node that has ended by itself does not listen.
+        // Sending fails if the node has already exited.
         let _ = kill.send(());
         thread.join().expect("the node did not panic");
         self.disk.crash(self.number);
     }
 
-    /// Changes the node's state and no other, as a fault would.
+    /// Applies a command to this replica only, bypassing the log, to make it diverge.
     pub fn spoil(&self, words: &[&str]) {
         let mut payload = Vec::new();
         encode_command(&mut payload, words.iter().map(|word| word.as_bytes()));
@@ -105,22 +105,20 @@ impl Machine {
         life.spoil.send(payload).expect("the node runs");
     }
 
-    /// The node has other ports from its next start on.
+    /// Assigns new ports, which take effect at the next start.
     pub fn relocate(&mut self) {
         (self.port, self.bus_port) = (free_port(), free_port());
     }
 
-    /// A new connection to the node.
     pub fn connect(&self) -> Wire {
         Wire::connect(self.port).expect("the node listens")
     }
 
-    /// The reply to one command on a connection of its own, as text.
+    /// Sends one command on a new connection and returns the formatted reply.
     pub fn ask(&self, words: &[&str]) -> String {
         self.connect().ask(words)
     }
 
-    /// The node's id.
     pub fn id(&self) -> String {
         self.ask(&["CLUSTER", "MYID"])
     }
@@ -144,7 +142,7 @@ impl Drop for Machine {
     }
 }
 
-/// What the process of a node does.
+/// Runs the node and restarts it on `Exit::Restart`, like the real binary.
 async fn live(
     disk: &MemoryDisk,
     number: u64,
@@ -186,7 +184,7 @@ async fn live(
     }
 }
 
-/// Runs commands that no log holds.
+/// Applies the commands from [`Machine::corrupt_state`] directly to the engine.
 async fn take_damage(gateway: &Gateway, spoilt: &mut mpsc::UnboundedReceiver<Vec<u8>>) {
     while let Some(payload) = spoilt.recv().await {
         let mut engine = gateway.shard.engine.borrow_mut();
@@ -198,7 +196,7 @@ async fn take_damage(gateway: &Gateway, spoilt: &mut mpsc::UnboundedReceiver<Vec
     std::future::pending().await
 }
 
-/// A port that is free now and not one that the system gives to clients.
+/// Returns a free port below the ephemeral range.
 fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let first = 20_000 + (std::process::id() % 100) as u16 * 100;

@@ -1,4 +1,4 @@
-//! A client that sends a command and shows the reply as text.
+//! A blocking RESP client that formats replies as text for assertions.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
@@ -6,35 +6,33 @@ use std::time::Duration;
 
 use quoris_resp::{Reply, encode_command};
 
-/// Longer than anything here takes, however busy the machine is.
+/// Generous enough for a heavily loaded machine.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// One connection.
 pub struct Wire {
     stream: TcpStream,
     received: Vec<u8>,
 }
 
 impl Wire {
-    /// Connects to a node on this machine.
+    /// Connects to a node on the loopback interface.
     pub fn connect(port: u16) -> io::Result<Wire> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_read_timeout(Some(PATIENCE))?;
         Ok(Wire { stream, received: Vec::new() })
     }
 
-    /// Waits no longer than this for a reply from now on.
     pub fn be_patient_for(&mut self, patience: Duration) {
         self.stream.set_read_timeout(Some(patience)).expect("a timeout is not zero");
     }
 
-    /// Sends a command; an error if the connection is gone before the reply is there.
+    /// Sends a command and returns the formatted reply, or an error if the connection fails first.
     pub fn try_ask(&mut self, words: &[&str]) -> io::Result<String> {
         self.try_send(words)?;
         self.try_next()
     }
 
-    /// Sends a command whose reply may take its time.
+    /// Sends a command without waiting for the reply.
     pub fn send(&mut self, words: &[&str]) {
         self.try_send(words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
     }
@@ -45,7 +43,7 @@ impl Wire {
         self.stream.write_all(&request)
     }
 
-    /// Waits for a message; an error if the connection ends or nothing comes in time.
+    /// Reads the next reply or push message. Fails on EOF or timeout.
     pub fn try_next(&mut self) -> io::Result<String> {
         loop {
             let parsed = Reply::parse(&self.received).expect("a node speaks RESP");
@@ -61,18 +59,18 @@ impl Wire {
         }
     }
 
-    /// Waits for a message and shows it.
+    /// Reads the next reply or push message. Panics on EOF or timeout.
     pub fn next(&mut self) -> String {
         self.try_next().unwrap_or_else(|error| panic!("no message: {error}"))
     }
 
-    /// Sends a command and shows the reply.
+    /// Sends a command and returns the formatted reply. Panics on I/O errors.
     pub fn ask(&mut self, words: &[&str]) -> String {
         self.try_ask(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }
 }
 
-/// A reply as a reader would write it down: `[1 a nil]`, `-ERR …`.
+/// Formats a reply compactly, for example `[1 a nil]` or `-ERR …`.
 fn show(reply: &Reply) -> String {
     if let Some(items) = reply.as_slice() {
         let items: Vec<String> = items.iter().map(show).collect();

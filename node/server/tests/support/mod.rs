@@ -1,5 +1,5 @@
-//! A node in this process, on a disk in memory, and a client that talks to it over loopback; and
-//! what several test files look at or set up in that node.
+//! Shared test support: an in-process node on an in-memory disk, a loopback client, and helpers
+//! that inspect the node.
 #![allow(dead_code, reason = "every test file uses a part of it")]
 
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-/// The same numbers in every run.
+/// Deterministic entropy.
 struct Counting(std::cell::Cell<u64>);
 
 impl Entropy for Counting {
@@ -28,19 +28,19 @@ impl Entropy for Counting {
     }
 }
 
-/// A running node.
 pub struct Running {
     pub gateway: Rc<Gateway>,
     pub task: JoinHandle<Exit>,
 }
 
-/// What a node's process would have: kept over restarts.
-pub fn world() -> World<Tcp> {
-    world_on(&MemoryDisk::new())
+/// Creates an environment with an empty in-memory disk. Reuse it to restart a node on the same
+/// data.
+pub fn test_env() -> World<Tcp> {
+    test_env_on(&MemoryDisk::new())
 }
 
-/// The same, for a test that does something to the disk.
-pub fn world_on(memory: &MemoryDisk) -> World<Tcp> {
+/// Like [`test_env`], on a disk that the test controls.
+pub fn test_env_on(memory: &MemoryDisk) -> World<Tcp> {
     let disk: Arc<dyn Disk> = memory.mount();
     let dir = std::path::Path::new("/node");
     let entropy = Rc::new(Counting(std::cell::Cell::new(0)));
@@ -72,7 +72,7 @@ pub async fn start(world: &World<Tcp>, flags: &[&str]) -> Running {
 /// Runs a test against one node.
 pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Gateway>) -> F) {
     run(async {
-        let world = world();
+        let world = test_env();
         let running = start(&world, flags).await;
         test(Rc::clone(&running.gateway)).await;
         running.gateway.stop(Exit::Shutdown);
@@ -80,7 +80,7 @@ pub fn with_node<F: Future<Output = ()>>(flags: &[&str], test: impl FnOnce(Rc<Ga
     });
 }
 
-/// Runs a future the way the binary does.
+/// Runs a future on a single-threaded local runtime, like the real binary.
 pub fn run<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -89,18 +89,17 @@ pub fn run<F: Future>(future: F) -> F::Output {
     runtime.block_on(future)
 }
 
-/// A port that nobody listens at.
 pub fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-    listener.local_addr().expect("it is bound").port()
+    listener.local_addr().expect("a bound socket").port()
 }
 
-/// Waits until so many clients are blocked.
+/// Waits until exactly `count` clients are blocked on keys.
 pub async fn until_blocked(gateway: &Gateway, count: usize) {
     until_held(gateway, Hold::Blocked, count).await;
 }
 
-/// Waits until so many clients run nothing for this reason.
+/// Waits until exactly `count` clients are suspended for the given reason.
 pub async fn until_held(gateway: &Gateway, hold: Hold, count: usize) {
     let is_held = |session: &Rc<Session>| session.hold() == hold;
     while gateway.sessions.list().iter().filter(|session| is_held(session)).count() != count {
@@ -108,10 +107,10 @@ pub async fn until_held(gateway: &Gateway, hold: Hold, count: usize) {
     }
 }
 
-/// Slots below the border are here, the others at another node.
-pub struct Border(pub u16);
+/// Test routing: slots below the boundary are local, and the rest redirect to 10.0.0.9:7009.
+pub struct SplitRoutes(pub u16);
 
-impl Routes for Border {
+impl Routes for SplitRoutes {
     fn is_single_shard(&self) -> bool {
         false
     }
@@ -132,11 +131,11 @@ impl Routes for Border {
     }
 }
 
-/// What a client's bytes go through.
+/// A plain or TLS connection.
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
-/// A client.
+/// A client that sends raw bytes and asserts on raw replies.
 pub struct Client {
     stream: Box<dyn Stream>,
     received: Vec<u8>,
@@ -146,40 +145,39 @@ impl Client {
     pub async fn connect(gateway: &Gateway) -> Client {
         let address = ("127.0.0.1", gateway.ports.get().main());
         let stream = TcpStream::connect(address).await.expect("the node listens");
-        Client::on(stream)
+        Client::from_stream(stream)
     }
 
-    /// A client on a connection that is there already.
-    pub fn on(stream: impl AsyncRead + AsyncWrite + Unpin + 'static) -> Client {
+    /// Wraps an established connection.
+    pub fn from_stream(stream: impl AsyncRead + AsyncWrite + Unpin + 'static) -> Client {
         Client { stream: Box::new(stream), received: Vec::new() }
     }
 
-    /// Connects as soon as somebody listens there.
-    pub async fn reach(port: u16) -> Client {
+    /// Retries connecting until `port` accepts.
+    pub async fn connect_when_ready(port: u16) -> Client {
         loop {
             if let Ok(stream) = TcpStream::connect(("127.0.0.1", port)).await {
-                return Client::on(stream);
+                return Client::from_stream(stream);
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Sends bytes as they are.
     pub async fn send(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).await.expect("the node reads");
     }
 
-    /// The same to a node that may have closed the connection.
+    /// Like [`Client::send`], but ignores errors because the node may have closed the connection.
     pub async fn try_send(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes).await;
     }
 
-    /// Says that nothing more will be sent.
-    pub async fn finish(&mut self) {
+    /// Shuts down the write side of the connection.
+    pub async fn shutdown_write(&mut self) {
         self.stream.shutdown().await.expect("the connection is open");
     }
 
-    /// Receives exactly as many bytes as `expected` has, and compares.
+    /// Reads `expected.len()` bytes and asserts that they equal `expected`.
     #[track_caller]
     pub fn expect<'a>(&'a mut self, expected: &'a str) -> impl Future<Output = ()> + 'a {
         let caller = std::panic::Location::caller();
@@ -195,9 +193,9 @@ impl Client {
         }
     }
 
-    /// Sends a line and compares the reply.
+    /// Sends an inline command and asserts that the reply equals `expected`.
     #[track_caller]
-    pub fn line<'a>(
+    pub fn assert_reply<'a>(
         &'a mut self,
         line: &'a str,
         expected: &'a str,
@@ -216,8 +214,8 @@ impl Client {
         }
     }
 
-    /// Receives a line, and returns it without its end.
-    pub async fn some_line(&mut self) -> String {
+    /// Reads one line and returns it without the CRLF.
+    pub async fn read_line(&mut self) -> String {
         loop {
             if let Some(end) = self.received.windows(2).position(|two| two == b"\r\n") {
                 let rest = self.received.split_off(end + 2);
@@ -229,9 +227,8 @@ impl Client {
         }
     }
 
-    /// Receives a bulk string.
-    pub async fn bulk(&mut self) -> String {
-        let header = self.some_line().await;
+    pub async fn read_bulk(&mut self) -> String {
+        let header = self.read_line().await;
         let len: usize = header.trim_start_matches('$').parse().expect("a bulk string");
         while self.received.len() < len + 2 {
             let count = self.stream.read_buf(&mut self.received).await.unwrap_or(0);
@@ -242,8 +239,8 @@ impl Client {
         String::from_utf8_lossy(&text[..len]).into_owned()
     }
 
-    /// Waits for the node to close the connection, and returns what it said before.
-    pub async fn end(mut self) -> String {
+    /// Waits until the node closes the connection and returns the unread data.
+    pub async fn read_to_end(mut self) -> String {
         while self.stream.read_buf(&mut self.received).await.unwrap_or(0) > 0 {}
         String::from_utf8_lossy(&self.received).into_owned()
     }

@@ -1,4 +1,4 @@
-//! What a master of Redis sends to its replica, as entries of the shard's log.
+//! Converts the replication stream of an upstream master into entries of the shard's log.
 //!
 //! Each entry is a [replay](quoris_engine::REPLAY), so only the master's deletions remove a key or a field.
 //! Reads use the clock and do not see an expired key, as on a Redis replica.
@@ -28,20 +28,21 @@ fn set_incomplete(requests: &mut Vec<u8>, is_incomplete: bool) {
     encode_command(requests, words.map(str::as_bytes).into_iter());
 }
 
-/// The longest write or transaction. An entry holds twice as much.
+/// Maximum size of a write or transaction, half the maximum size of an entry.
 const WRITE_BYTES_MAX: usize = 1 << 30;
 
-/// Takes in a file with all keys, and then writes. Dropped before the file has ended, it leaves nothing.
+/// Imports an RDB file followed by a stream of writes. If it is dropped before the end of the file,
+/// it empties the shard.
 /// If the process dies before then, the node discards the partial data when it restarts.
 pub struct Intake {
     shard: Rc<Shard>,
-    /// While the file is coming.
+    /// `Some` until the RDB file has ended.
     file: Option<Unpacker>,
     cutter: Cutter,
 }
 
 impl Intake {
-    /// Empties the shard, which this node leads.
+    /// Empties the shard and starts a full resync. Must be called on the leader.
     pub fn begin(shard: &Rc<Shard>) -> Intake {
         shard.put_and(clear(true).into(), drop);
         Intake {
@@ -51,10 +52,12 @@ impl Intake {
         }
     }
 
-    /// Takes the next bytes, and waits until all that has ended with them is applied.
+    /// Consumes the next bytes of the stream, and waits until the writes that they complete have
+    /// been applied.
     ///
     /// # Errors
-    /// Why the shard cannot become what the master is.
+    /// Returns a message if the stream is invalid, a write cannot be applied or this node has lost
+    /// leadership.
     pub async fn take(&mut self, bytes: &[u8]) -> Result<(), String> {
         let Some(file) = &mut self.file else { return self.write(bytes).await };
         let mut requests = Vec::new();
@@ -62,10 +65,10 @@ impl Intake {
         self.write(&requests).await
     }
 
-    /// The file has ended, and what comes next has this offset in the master's stream.
+    /// Ends the RDB file. The following bytes start at `offset` in the master's replication stream.
     ///
     /// # Errors
-    /// As [`Intake::take`].
+    /// As for [`ReplicationImporter::feed`].
     pub async fn end_file(&mut self, offset: u64) -> Result<(), String> {
         let Some(file) = &mut self.file else { return Ok(()) };
         let mut requests = Vec::new();
@@ -82,12 +85,12 @@ impl Intake {
         Ok(())
     }
 
-    /// Up to where the stream has been applied.
+    /// The replication offset up to which the stream has been applied.
     pub fn applied(&self) -> u64 {
         self.cutter.position
     }
 
-    /// Bytes behind that, of a write or transaction that has not ended.
+    /// Bytes received after that offset, which belong to an incomplete write or transaction.
     pub fn waiting_bytes(&self) -> usize {
         self.cutter.rest.len()
     }
@@ -111,7 +114,7 @@ impl Intake {
         match self.shard.put(payload.into()).await {
             Fate::Done => Ok(()),
             Fate::Refused => Err(self.shard.replay_error.take().unwrap_or_default()),
-            Fate::Unknown => Err("this node does not lead its shard any more".to_owned()),
+            Fate::Unknown => Err("this node is no longer the leader of its shard".to_owned()),
         }
     }
 }

@@ -1,11 +1,12 @@
-//! A new node takes in the `dump.rdb` that it finds in its directory: a file of Redis or Valkey, or a
-//! backup of one shard. It loads a Redis AOF in the same way; [`files`] decides between the two.
+//! Imports Redis data into a new node: a `dump.rdb` from Redis, Valkey or a shard backup, or a
+//! Redis AOF. [`files`] chooses between the two.
 //!
-//! What is in it becomes the shard's first snapshot, in the place of its first entry: from there on it
-//! is like any other state, and followers that join get it. The file itself is only read. A node that
-//! has a state already, or belongs to a cluster of several nodes, leaves it alone.
+//! The data becomes the shard's first snapshot, in place of its first entry, and is replicated to
+//! followers like any other state. The source files are never modified. A node that already has
+//! state, or belongs to a cluster of several nodes, ignores them.
 //!
-//! The same two things, a file and writes behind it, may come from a server that runs: [`Intake`].
+//! [`ReplicationImporter`] imports the same formats, an RDB file followed by writes, from a running
+//! upstream master.
 
 mod files;
 pub(crate) mod intake;
@@ -27,28 +28,28 @@ pub use self::intake::Intake;
 use self::writes::{Cutter, Files};
 use crate::{ENGINE_VERSION, Shard};
 
-/// Read or written at once.
+/// Size of one read or write.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Between two looks whether memory is free again.
+/// Poll interval while waiting for the imported data to be freed.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// How a file begins that has writes only: with a command, or with the time.
+/// Possible first bytes of a plain AOF: a command or a timestamp annotation.
 const WRITES: [u8; 2] = *b"*#";
 
-/// The file cannot be taken in.
+/// A file could not be imported.
 #[derive(Debug)]
 pub struct NotTakenIn {
-    /// The file.
     pub path: PathBuf,
-    /// What is wrong with it.
     pub problem: String,
 }
 
-/// Loads the data that Redis has left, if the node is new. The keys are hashed under `seeds`.
+/// Imports the Redis RDB file or AOF in the data directory, if the node is new. Keys are hashed
+/// with `seeds`.
 ///
 /// # Errors
-/// See [`NotTakenIn`]; the node then has no state, and the next start tries again.
+/// Returns an [`ImportError`] if a file is unreadable or invalid. The node then has no state, and
+/// the next start tries again.
 pub async fn take_in(
     shard: &Shard,
     (files, seeds): (&RedisFiles, Seeds),
@@ -60,17 +61,13 @@ pub async fn take_in(
     let path = any.path();
     let failed = |error: std::io::Error| refused(path, error.to_string());
     if !shard.cluster().formation().is_alone() || options.has_past(&**disk).map_err(failed)? {
-        tracing::info!(
-            "{} is left alone: this node has a state already. A node takes it in that starts on a \
-             directory with nothing else in it",
-            path.display()
-        );
+        tracing::info!(path = %path.display(), "ignoring Redis data: only a new standalone node imports it");
         return Ok(());
     }
     let Some(chosen) = files.choose(&found)? else { return Ok(()) };
     let (path, since) = (chosen.path(), Instant::now());
     let failed = |error: std::io::Error| refused(path, error.to_string());
-    tracing::info!("taking in {}", path.display());
+    tracing::info!(path = %path.display(), "importing Redis data");
     for other in [&found.aof, &found.rdb].into_iter().flatten().filter(|other| *other != chosen) {
         let ignored = other.path().display();
         tracing::warn!(%ignored, "found both an AOF and an RDB file; appendonly selects one");
@@ -87,14 +84,14 @@ pub async fn take_in(
         }
     };
     configure(shard, &mut engine).map_err(|problem| refused(path, problem))?;
-    // Without it, everything would seem to have been idle since 1970.
+    // Set the engine's time. Otherwise all keys would appear idle since 1970.
     engine.begin(stamp(shard), Interests::default()).finish();
     engine.leave_cluster();
     write(&mut engine, options, disk).await.map_err(failed)?;
     let keyspace = engine.keyspace();
     let keys: usize = (0..keyspace.database_count()).map(|db| keyspace.database(db).len()).sum();
-    tracing::info!("took in {keys} keys of {} in {:?}", path.display(), since.elapsed());
-    // What was written is read next, and there may be no room for both.
+    tracing::info!(keys, path = %path.display(), elapsed = ?since.elapsed(), "imported Redis data");
+    // The snapshot is loaded next, and there may not be enough memory for two copies.
     shard.reclaim.free(vec![engine.into_garbage()]);
     while shard.reclaim.pending() > 0 {
         sleep(LOOK).await;
@@ -143,7 +140,7 @@ async fn load_rdb(
     Ok(engine)
 }
 
-/// Loads a file with all keys, and returns where they end in it.
+/// Loads an RDB file or preamble. Returns the engine and the offset at which the RDB data ends.
 async fn load(
     shard: &Shard,
     (path, seeds): (&Path, Seeds),
@@ -167,7 +164,7 @@ async fn load(
     }
     let engine = loader.finish().map_err(|error| refused(path, at_byte(end, error)))?;
     let loads = shard.engine.borrow().check_functions_of(&engine);
-    loads.map_err(|error| refused(path, format!("a library of functions: {error}")))?;
+    loads.map_err(|error| refused(path, format!("invalid function library: {error}")))?;
     Ok((engine, end))
 }
 
@@ -188,7 +185,7 @@ async fn load_aof(
     disk: &dyn Disk,
 ) -> Result<Engine, NotTakenIn> {
     let (mut engine, mut keys_end) = (Engine::new(Settings::default(), seeds), 0);
-    // Redis may have written the first of them as commands, too, or commands behind the keys.
+    // The base file may be a plain AOF, an RDB file, or an RDB preamble followed by commands.
     if let Some(base) = &base
         && let Some(first) = byte_at(base, 0, disk)?
         && !WRITES.contains(&first)
@@ -213,7 +210,7 @@ async fn load_aof(
     applied.map(|()| engine)
 }
 
-/// Makes the writes again that a file has from a place on.
+/// Replays the commands of an AOF file from offset `from`.
 async fn repeat_writes(
     shard: &Shard,
     engine: &mut Engine,
@@ -223,11 +220,12 @@ async fn repeat_writes(
     let mut source = Source::open(shard, path, disk)?;
     source.at = from;
     let mut cutter = Cutter::at(from, 0);
-    // What is not whole is looked at again when there is twice as much.
+    // Read at least as much as is pending, so that reparsing an incomplete command takes linear
+    // time.
     while let Some(piece) = source.read(PIECE_BYTES.max(cutter.rest.len()))? {
         let payload = cutter.take(&piece, engine).map_err(|problem| refused(path, problem))?;
         let mut applying = engine.begin(stamp(shard), Interests::default());
-        applying.run_payload(&payload).expect("the cutter lets only known commands through");
+        applying.run_payload(&payload).expect("the splitter passes only known commands");
         if let Some(error) = applying.finish().replay_error {
             return Err(refused(path, format!("before byte {}: {error}", cutter.position)));
         }
@@ -236,13 +234,10 @@ async fn repeat_writes(
     match cutter.rest.len() {
         0 => Ok(()),
         left if may_be_truncated => {
-            tracing::warn!(
-                "{}: the last {left} bytes are a write that was cut short, and are left out",
-                path.display()
-            );
+            tracing::warn!(path = %path.display(), bytes = left, "ignored a truncated write at the end of the AOF");
             Ok(())
         }
-        _ => Err(refused(path, format!("byte {}: it ends in a write", cutter.position))),
+        _ => Err(refused(path, format!("byte {}: the file ends in the middle of a write", cutter.position))),
     }
 }
 
@@ -258,13 +253,12 @@ fn byte_at(path: &Path, offset: u64, disk: &dyn Disk) -> Result<Option<u8>, NotT
     read.map_err(|error| refused(path, error.to_string()))
 }
 
-/// A file that is read from its beginning to its end.
+/// Reads a file sequentially.
 struct Source<'a> {
     path: &'a Path,
     file: Box<dyn DiskFile>,
     at: u64,
     len: u64,
-    /// Counts what has been read.
     recovery: &'a Recovery,
 }
 
@@ -280,7 +274,7 @@ impl Source<'_> {
         Ok(Source { path, file, at: 0, len, recovery: &shard.loading.recovery })
     }
 
-    /// The next bytes, if there are any.
+    /// Returns up to `bytes_max` bytes, or `None` at the end of the file.
     fn read(&mut self, bytes_max: usize) -> Result<Option<Vec<u8>>, NotTakenIn> {
         let mut piece = vec![0; (self.len - self.at).min(bytes_max as u64) as usize];
         let read = self.file.read_exact_at(&mut piece, self.at);

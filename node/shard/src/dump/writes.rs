@@ -1,5 +1,5 @@
-//! What a Redis or Valkey keeps with `appendonly yes`: a file with all keys as they were once, and the
-//! writes since, which are repeated here.
+//! Parses the AOF of Redis or Valkey: a manifest that lists a base file and the incremental files
+//! to replay after it.
 //!
 //! ```text
 //! appendonlydir/appendonly.aof.manifest     file appendonly.aof.1.base.rdb seq 1 type b
@@ -16,20 +16,19 @@ use quoris_resp::{Limits, Parsed, RequestParser, encode_command, parse_i64, spli
 /// Commands that a master propagates although they change no data.
 const NO_EFFECT: [&[u8]; 4] = [b"ping", b"replconf", b"publish", b"spublish"];
 
-/// The files that make up a state.
+/// The parts of a multi-part AOF.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Files {
-    /// All keys.
     pub(super) base: Option<PathBuf>,
-    /// What was written since, in order.
+    /// The incremental files, in order.
     pub(super) writes: Vec<PathBuf>,
 }
 
 impl Files {
-    /// Reads the list of the files that lie in `dir`.
+    /// Parses a manifest whose files are in `dir`.
     pub(super) fn parse(text: &[u8], dir: &Path) -> Result<Files, String> {
         let Some(lines) = text.strip_suffix(b"\n") else {
-            return Err("it is cut off: its last line does not end".into());
+            return Err("the manifest is truncated: its last line is incomplete".into());
         };
         let (mut files, mut last) = (Files::default(), 0);
         for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#")) {
@@ -37,44 +36,44 @@ impl Files {
             let (mut spans, mut bytes) = (Vec::new(), Vec::new());
             split_words(line, &mut spans, &mut bytes).map_err(|error| error.to_string())?;
             let words: Vec<&[u8]> = spans.iter().map(|span| span.of(&bytes)).collect();
-            // Since 8.0 offsets of replication follow.
+            // Since Redis 8.0, replication offsets may follow.
             let [b"file", name, b"seq", number, b"type", kind, ..] = words[..] else {
-                return Err(is_wrong("no file of a log"));
+                return Err(is_wrong("invalid manifest line"));
             };
             if name.contains(&b'/') {
                 return Err(is_wrong("a file in another directory"));
             }
             let path = dir.join(String::from_utf8_lossy(name).into_owned());
             match kind {
-                b"b" if files.base.is_some() => return Err(is_wrong("a second file of all keys")),
+                b"b" if files.base.is_some() => return Err(is_wrong("a second base file")),
                 b"b" => files.base = Some(path),
                 b"i" => {
                     let number = parse_i64(number).filter(|number| *number > last);
-                    last = number.ok_or_else(|| is_wrong("not the next file of writes"))?;
+                    last = number.ok_or_else(|| is_wrong("incremental file out of sequence"))?;
                     files.writes.push(path);
                 }
-                // Older ones that were about to be deleted.
+                // History files, which Redis was about to delete.
                 b"h" => {}
-                _ => return Err(is_wrong("no kind of file")),
+                _ => return Err(is_wrong("unknown file type")),
             }
         }
         if files == Files::default() {
-            return Err("it names no file".into());
+            return Err("the manifest lists no files".into());
         }
         Ok(files)
     }
 }
 
-/// Cuts a file of writes into what can be applied in one go: whole commands and whole transactions.
+/// Splits a stream of commands into payloads that contain only complete commands and transactions.
 #[derive(Debug, Default)]
 pub(super) struct Cutter {
-    /// The database that is selected behind what was cut off.
+    /// The database selected at `position`.
     db: u16,
-    /// The highest that ever was.
+    /// The highest database selected so far.
     pub(super) db_max: u16,
-    /// What has begun and not ended.
+    /// Bytes of an incomplete command or transaction.
     pub(super) rest: Vec<u8>,
-    /// Where that begins in the file.
+    /// Offset of `rest` in the file or stream.
     pub(super) position: u64,
 }
 
@@ -84,8 +83,9 @@ impl Cutter {
         Cutter { position, db, db_max: db, ..Cutter::default() }
     }
 
-    /// Takes the next bytes, and returns all that has ended with them as the payload of an entry.
-    /// Only writes that `engine` knows get there: anything else would stop whoever applies it.
+    /// Consumes the next bytes and returns the commands that they complete as an entry payload.
+    /// Commands that `engine` does not know are rejected, because they would stop every replica
+    /// that applies the entry.
     pub(super) fn take(&mut self, bytes: &[u8], engine: &Engine) -> Result<Vec<u8>, String> {
         self.rest.extend_from_slice(bytes);
         let limits = Limits { bulk_bytes_max: u32::MAX, ..Limits::default() };
@@ -94,7 +94,7 @@ impl Cutter {
         let number = self.db.to_string();
         encode_command(&mut payload, [&b"SELECT"[..], number.as_bytes()].into_iter());
         let (mut at, mut db, mut is_open) = (0, self.db, false);
-        // How much of the file and of the payload is whole.
+        // Lengths of the input and of the payload up to the last complete command or transaction.
         let (mut ended, mut whole) = (0, payload.len());
         let (mut spans, mut words) = (Vec::new(), Vec::new());
         loop {
@@ -102,7 +102,7 @@ impl Cutter {
             let is_wrong = |what: &str| format!("byte {}: {what}", self.position + at as u64);
             let consumed = match rest.first() {
                 None => break,
-                // When it was written.
+                // A timestamp annotation.
                 Some(b'#') => match rest.iter().position(|byte| *byte == b'\n') {
                     Some(end) => end + 1,
                     None => break,
@@ -126,7 +126,7 @@ impl Cutter {
                         }
                         b"select" => {
                             db = number_at(&args, 1)
-                                .ok_or_else(|| is_wrong("no number of a database"))?;
+                                .ok_or_else(|| is_wrong("invalid database number"))?;
                             self.db_max = self.db_max.max(db);
                             payload.extend_from_slice(&rest[..consumed]);
                         }
@@ -138,7 +138,7 @@ impl Cutter {
                     }
                     consumed
                 }
-                Some(_) => return Err(is_wrong("no command")),
+                Some(_) => return Err(is_wrong("expected a command")),
             };
             at += consumed;
             if !is_open {
@@ -227,15 +227,15 @@ mod tests {
         assert_eq!(files.base, Some(PathBuf::from("/d/a.2.base.rdb")));
         assert_eq!(files.writes, ["/d/a b.aof", "/d/a.3.incr.aof"].map(PathBuf::from));
         let damaged: [(&[u8], &str); 9] = [
-            (b"", "cut off"),
-            (b"file a seq 1 type b\nfile b seq 1 type i startoff", "cut off"),
+            (b"", "truncated"),
+            (b"file a seq 1 type b\nfile b seq 1 type i startoff", "truncated"),
             (b"#\n", "no file"),
-            (b"hello\n", "no file of a log: hello"),
-            (b"file a seq 1 type b\n\n", "no file of a log"),
-            (b"file a seq 1 type x\n", "no kind"),
+            (b"hello\n", "invalid manifest line: hello"),
+            (b"file a seq 1 type b\n\n", "invalid manifest line"),
+            (b"file a seq 1 type x\n", "unknown file type"),
             (b"file ../a seq 1 type b\n", "another directory"),
-            (b"file a seq 1 type b\nfile b seq 2 type b\n", "a second file"),
-            (b"file a seq 2 type i\nfile b seq 2 type i\n", "not the next file"),
+            (b"file a seq 1 type b\nfile b seq 2 type b\n", "a second base file"),
+            (b"file a seq 2 type i\nfile b seq 2 type i\n", "out of sequence"),
         ];
         for (text, expected) in damaged {
             let problem = Files::parse(text, Path::new("/d")).unwrap_err();
@@ -243,7 +243,7 @@ mod tests {
         }
     }
 
-    /// However the file is cut into pieces, the same commands come out, and no part of a transaction.
+    /// The output does not depend on the chunk size, and never contains a partial transaction.
     #[test]
     fn only_what_is_whole_is_applied() {
         let parts: [&[&str]; 7] = [
@@ -285,7 +285,7 @@ mod tests {
         cutter.take(&good, &engine()).unwrap();
         assert_eq!(
             cutter.take(b"hello", &engine()).unwrap_err(),
-            format!("byte {}: no command", good.len())
+            format!("byte {}: expected a command", good.len())
         );
         let bad = command(&["SELECT", "x"]);
         assert!(Cutter::default().take(&bad, &engine()).unwrap_err().contains("database"));

@@ -1,4 +1,4 @@
-//! From a request to a record that the cluster has agreed upon.
+//! Commits a client's change of functions to the topology group.
 
 use std::future::pending;
 
@@ -16,17 +16,18 @@ use crate::Shard;
 use crate::tags::FUNCTIONS;
 
 const NO_AGREEMENT: CommandError = CommandError::fixed(
-    "CLUSTERDOWN the nodes that keep the topology do not agree to a change of functions now",
+    "CLUSTERDOWN the topology group cannot commit a change of functions now",
 );
 const UNKNOWN: CommandError = CommandError::fixed(
-    "ERR it is not known whether the cluster has agreed to the change of functions",
+    "ERR the outcome of the change of functions is unknown",
 );
 
-/// Makes a change that a client asks for with `args`. `at_rest` completes when no script runs that
-/// has paused, or fails at the latest when its time is over.
+/// Executes the `FUNCTION` command in `args` across the cluster. `wait_for_scripts` completes when
+/// no script is paused, or fails at the given deadline.
 ///
 /// # Errors
-/// What is wrong with the request, or that the cluster does not agree.
+/// Returns the command's own error, or an error if the topology group does not commit the change in
+/// time.
 pub async fn make(
     shard: &Shard,
     args: &Args<'_>,
@@ -53,7 +54,7 @@ pub async fn make(
             .await;
             return Ok(plan);
         }
-        // This node has yet to hear who was faster.
+        // Wait for the concurrent change to reach this node.
         wait_until(shard, deadline, |shard| {
             shard.cluster().topology().function_version() >= version
         })
@@ -61,7 +62,8 @@ pub async fn make(
     }
 }
 
-/// Makes libraries the cluster's record of this number; false if it has another one of that.
+/// Proposes `sources` as this version of the cluster's libraries. Returns false if a different
+/// record has that version.
 pub(super) async fn record(
     shard: &Shard,
     version: u64,
@@ -75,12 +77,13 @@ pub(super) async fn record(
     let bytes = change.encode().len();
     if bytes > CHANGE_BYTES_MAX {
         return Err(CommandError::text(format!(
-            "ERR the libraries of a cluster may have {CHANGE_BYTES_MAX} bytes together, not {bytes}"
+            "ERR the libraries of a cluster are limited to {CHANGE_BYTES_MAX} bytes in total, \
+             not {bytes}"
         )));
     }
     let (mut is_open, mut backoff) = (false, cluster.retry_backoff());
     loop {
-        // To propose it twice does no harm: the record is that already.
+        // Retrying is safe, because the change is idempotent.
         match cluster.propose(&change).await {
             Ok(()) => return Ok(true),
             Err(ProposeError::Refused(_)) => return Ok(false),
@@ -94,8 +97,8 @@ pub(super) async fn record(
     }
 }
 
-/// Notes in the shard's log that clients have asked here too, so that whoever asks next is told so.
-/// It is a courtesy to them, so that it may get lost.
+/// Records in the shard's log that clients have requested these libraries on this shard too, which
+/// affects the replies to later requests. Best effort: the entry may be lost.
 async fn note_asked(shard: &Shard, names: &[Vec<u8>]) {
     if names.is_empty() || !shard.group().is_leader() {
         return;
@@ -108,12 +111,12 @@ async fn note_asked(shard: &Shard, names: &[Vec<u8>]) {
     wait_until(shard, Instant::now() + shard.cluster().timing().rpc_timeout(), is_noted).await;
 }
 
-/// Whether this shard has what this node knows to be recorded.
+/// Whether this shard has the latest version of the libraries known to this node.
 fn has_newest(shard: &Shard) -> bool {
     shard.engine.borrow().function_version() == shard.cluster().topology().function_version()
 }
 
-/// Whether every shard has the functions of a record.
+/// Whether every shard has installed at least this version.
 fn is_everywhere(shard: &Shard, version: u64) -> bool {
     let topology = shard.cluster().topology();
     let has = |shard: &quoris_topology::Shard| shard.function_version >= version;
@@ -121,8 +124,8 @@ fn is_everywhere(shard: &Shard, version: u64) -> bool {
         && shard.engine.borrow().function_version() >= version
 }
 
-/// Waits for something that the topology or this shard's functions decide; false if that has not
-/// come by `deadline`.
+/// Waits for a condition on the topology or on this shard's functions. Returns false if it does not
+/// hold by `deadline`.
 async fn wait_until(shard: &Shard, deadline: Instant, is_so: impl Fn(&Shard) -> bool) -> bool {
     let (mut agreed, mut adopted) = (shard.cluster().changes(), shard.adopted.changes());
     let wait = async {
@@ -136,7 +139,7 @@ async fn wait_until(shard: &Shard, deadline: Instant, is_so: impl Fn(&Shard) -> 
     timeout_at(deadline, wait).await.is_ok()
 }
 
-/// Waits for a change; for ever, if there will be none.
+/// Waits for a change. Never completes if the sender is dropped.
 pub(super) async fn changed(what: &mut watch::Receiver<()>) {
     if what.changed().await.is_err() {
         pending::<()>().await;

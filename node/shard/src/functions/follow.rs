@@ -1,5 +1,5 @@
-//! A leader's duty: its shard has the functions that the cluster has agreed upon, and the cluster
-//! knows.
+//! The leader's task that installs the cluster's function libraries in its shard and reports the
+//! installed version to the topology group.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,23 +13,23 @@ use super::agree::{changed, record};
 use crate::Shard;
 use crate::tags::FUNCTIONS;
 
-/// After this long a duty that is still open is looked at again: a proposal can get lost.
+/// Initial delay before an unfinished action is retried, because a proposal can be lost.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// What is to be done.
+/// The next action of the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Duty {
-    /// Nothing.
     None,
-    /// The shard does not have the newest record.
+    /// The shard lacks the latest version.
     Adopt,
-    /// The shard has one, and the topology does not say so.
+    /// The shard has this version, but the topology does not record that yet.
     Tell(u64),
-    /// Functions were there before there were several shards.
+    /// The shard has functions from before the cluster had several shards, and there is no record
+    /// yet.
     Record,
 }
 
-/// Does what is to be done, until it is dropped.
+/// Runs until dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let mut standing = shard.group().watch();
     let (mut agreed, mut adopted) = (shard.cluster().changes(), shard.adopted.changes());
@@ -65,7 +65,7 @@ fn duty(shard: &Shard) -> Duty {
     }
     let told = topology.shard(cluster.formation().shard().id).map(|shard| shard.function_version);
     match told {
-        // The record in the shard's log can be ahead of what this node has heard of the topology.
+        // The shard's log can be ahead of this node's copy of the topology.
         Some(told) if told < here.min(newest) => Duty::Tell(here.min(newest)),
         Some(_) if newest == 0 && !cluster.is_single_shard() => {
             if engine.function_sources().is_empty() { Duty::None } else { Duty::Record }
@@ -76,7 +76,7 @@ fn duty(shard: &Shard) -> Duty {
 
 /// Proposes the newest record to the shard.
 async fn adopt(shard: &Shard) {
-    // Before it has applied what its log holds, it does not know what the shard has.
+    // The installed version is known only after the log has been applied.
     if shard.group().renew_lease().await.is_err() {
         return;
     }
@@ -89,7 +89,7 @@ async fn adopt(shard: &Shard) {
     shard.propose(FUNCTIONS, entry(functions, is_ours));
 }
 
-/// The entry that makes the functions of a shard those of a record.
+/// Builds the entry that installs `functions` in a shard.
 fn entry(functions: &Functions, is_ours: bool) -> Bytes {
     let version = functions.version.to_string();
     let origin: &[u8] = if is_ours { b"ours" } else { b"theirs" };
@@ -100,31 +100,31 @@ fn entry(functions: &Functions, is_ours: bool) -> Bytes {
     payload.into()
 }
 
-/// Tells the cluster which record this shard has.
+/// Reports the installed version to the topology group.
 async fn tell(shard: &Shard, version: u64) {
     let cluster = shard.cluster();
     let change = Change::FollowFunctions { shard: cluster.formation().shard().id, version };
     if let Err(error) = cluster.propose(&change).await {
-        tracing::debug!("tell the cluster of functions: {error:?}");
+        tracing::debug!(?error, "failed to report the function version to the topology group");
     }
 }
 
-/// Makes what this shard has the cluster's first record.
+/// Publishes this shard's libraries as the cluster's first record.
 async fn found(shard: &Shard) {
     if shard.group().renew_lease().await.is_err() {
         return;
     }
     let sources = shard.engine.borrow().function_sources();
     if let Err(error) = record(shard, 1, sources, Instant::now() + AGAIN).await {
-        tracing::warn!("make this shard's functions those of all shards: {error}");
+        tracing::warn!(%error, "failed to publish this shard's functions to the cluster");
     }
 }
 
-/// An entry with this tag has been applied.
+/// Logs an error if an install entry was applied without bringing the shard up to date.
 pub(crate) fn applied(shard: &Shard, tag: Option<u64>) {
     let newest = shard.cluster().topology().function_version();
     if tag == Some(FUNCTIONS) && shard.engine.borrow().function_version() < newest {
-        tracing::error!("this shard cannot load the functions of record {newest} of the cluster");
+        tracing::error!(version = newest, "failed to load the cluster's function libraries");
     }
 }
 

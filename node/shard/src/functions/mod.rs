@@ -1,17 +1,18 @@
-//! Functions in a cluster of several shards: every shard has the same, and any takes changes.
+//! Replicates function libraries across shards. All shards have the same libraries, and any node
+//! accepts changes.
 //!
-//! Which libraries there are is agreed upon in the topology's group, as a record with a number.
+//! The topology group stores the libraries as a versioned record.
 //!
 //! ```text
-//! FUNCTION LOAD       on any node: what would come of it, by this shard's state
-//!   ──► SetFunctions  the next record, refused if somebody was faster: then again from the start
+//! FUNCTION LOAD       on any node: computes the new libraries from this shard's state
+//!   ──► SetFunctions  proposes the next version; starts over after a concurrent change
 //!   ──► each leader   sees the record and proposes `quoris.functions` to its shard
-//!   ──► each leader   has applied that and says so: FollowFunctions
-//!   ──► the client    is answered when all shards have it, or after a while without those that
-//!                     have no leader; they will, before they have another one that serves
+//!   ──► each leader   reports with FollowFunctions that it has applied the record
+//!   ──► the client    gets its reply once all shards have the record, or after a timeout;
+//!                     a leaderless shard catches up when it has a new leader
 //! ```
 //!
-//! Where there is one shard and there never was a record, a change is an entry like any other write.
+//! With a single shard and no record, a change is an ordinary write.
 
 mod agree;
 mod follow;
@@ -21,7 +22,7 @@ use tokio::sync::watch;
 pub use self::agree::make;
 pub(crate) use self::follow::{applied, run};
 
-/// Changes whenever the functions of this node's shard have become those of another record.
+/// Signals that this shard has installed another version of the function libraries.
 pub(crate) struct Adopted(watch::Sender<()>);
 
 impl Default for Adopted {
@@ -31,7 +32,6 @@ impl Default for Adopted {
 }
 
 impl Adopted {
-    /// The functions are those of another record.
     pub(crate) fn announce(&self) {
         self.0.send_replace(());
     }

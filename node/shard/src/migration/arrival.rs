@@ -1,8 +1,8 @@
-//! Parcels that arrive, and how they get into the shard's log.
+//! Receives migration chunks on the target shard and proposes them to its log.
 //!
-//! What has arrived of an attempt is known to the leader that has staged its slots, and to nobody after
-//! it: the next one has the source begin anew. A stream that breaks and comes back to the same leader
-//! goes on where it stopped.
+//! Only the leader that staged the slots knows how much of an attempt has been received. After a
+//! leader change, the source must start a new attempt. A stream that reconnects to the same leader
+//! resumes where it stopped.
 
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
@@ -22,29 +22,29 @@ use super::entries::{Fate, Say, import};
 use super::{Bell, Office, is_known_to_all, slots_of};
 use crate::Shard;
 
-/// How long a stream waits for this node to hear of the attempt that it is for.
+/// How long a new stream waits for its attempt to appear in this node's copy of the topology.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Bytes of parcels that may be on their way through the log.
+/// Maximum bytes of chunks that are proposed but not yet applied.
 const IN_FLIGHT_MAX: usize = 1 << 20;
 
-/// A stream that was opened.
+/// An incoming migration stream.
 pub(super) struct Accepted {
     opening: Opening,
     parcels: Consignment,
     receipts: UnboundedSender<Receipt>,
 }
 
-/// What has arrived of an attempt.
+/// Import progress of one attempt.
 pub(super) struct Arrival {
     attempt: u32,
     /// The term in which the slots were staged.
     term: u64,
-    /// The last parcel that was put into the log, and the last that has been applied.
+    /// Numbers of the last proposed chunk and of the last applied chunk.
     put: Cell<u64>,
     applied: Cell<u64>,
-    /// Bytes of those between.
+    /// Bytes of the chunks that are proposed but not yet applied.
     in_flight: Cell<usize>,
-    /// A parcel got lost, or was refused.
+    /// A chunk was missing or rejected, or its outcome is unknown.
     is_broken: Cell<bool>,
 }
 
@@ -54,7 +54,7 @@ impl Arrival {
         Rc::new(Arrival { attempt, term, put, applied, in_flight, is_broken: Cell::new(false) })
     }
 
-    /// Puts a parcel into the log, unless it is there already.
+    /// Proposes a chunk, unless it is a duplicate.
     fn take_in(self: &Rc<Self>, shard: &Shard, id: JobId, parcel: &Parcel) {
         if parcel.number <= self.put.get() {
             return;
@@ -82,14 +82,14 @@ impl Arrival {
     }
 }
 
-/// The service, as the bus calls it.
+/// The shard's handler for the migration service of the cluster bus.
 pub struct ShardArrivals(pub Weak<Shard>);
 
 impl Arrivals for ShardArrivals {
     fn accept(&self, opening: Opening, parcels: Consignment) -> Receipts {
         let (receipts, answers) = tokio::sync::mpsc::unbounded_channel();
         if let Some(shard) = self.0.upgrade() {
-            // A node that stops takes nothing in.
+            // The send fails only if the node is stopping.
             let _ = shard.migrating.accepted.send(Accepted { opening, parcels, receipts });
         }
         let answers = stream::unfold(answers, |mut answers| async move {
@@ -149,19 +149,19 @@ pub(super) async fn receive(shard: Weak<Shard>, accepted: Accepted) {
     }
 }
 
-/// What the source is told now.
+/// Builds the acknowledgment for the current state.
 fn answer(office: &Office, job: &Migration, arrival: &Arrival) -> Receipt {
     let number = arrival.applied.get();
     let is_over = job.attempt != arrival.attempt || job.phase == Phase::Cancelled;
     if is_over || arrival.is_broken.get() {
-        return receipt(Standing::Lost, number, "the target could not take everything in");
+        return receipt(Standing::Lost, number, "the target failed to import all chunks");
     }
     let is_served = job.phase == Phase::Moved && office.mark(job).0 == Mark::None;
     receipt(if is_served { Standing::Serves } else { Standing::Takes }, number, "")
 }
 
-/// Finds out what has arrived of an attempt; if it is a new one, that is nothing, and its slots are
-/// staged.
+/// Returns the progress of an attempt. For a new attempt, stages the slots first. The error is the
+/// rejection to send to the source.
 async fn admit(office: &Office, attempt: u32) -> Result<Rc<Arrival>, Receipt> {
     let not_yet = |reason: &str| receipt(Standing::NotYet, 0, reason);
     let lost = |reason: &str| receipt(Standing::Lost, 0, reason);
@@ -169,7 +169,7 @@ async fn admit(office: &Office, attempt: u32) -> Result<Rc<Arrival>, Receipt> {
         return Err(not_yet("the target has another leader"));
     }
     if !is_known_to_all(&office.shard) {
-        return Err(not_yet("a node of the target may be of an older release"));
+        return Err(not_yet("a node of the target may run an older release"));
     }
     let deadline = Instant::now() + PATIENCE;
     let mut bell = Bell::of(&office.shard);
@@ -178,13 +178,13 @@ async fn admit(office: &Office, attempt: u32) -> Result<Rc<Arrival>, Receipt> {
         match office.job() {
             Some(job) if job.attempt >= attempt => break job,
             _ if timeout_at(deadline, bell.rung()).await.is_err() => {
-                return Err(not_yet("the target has not heard of the attempt"));
+                return Err(not_yet("the attempt is not in the target's topology yet"));
             }
             _ => {}
         }
     };
     if job.attempt > attempt || job.phase == Phase::Cancelled {
-        return Err(lost("the attempt is over"));
+        return Err(lost("the attempt has ended"));
     }
     let known = office.shard.migrating.arrivals.borrow().get(&office.id).cloned();
     let is_same = |arrival: &Rc<Arrival>| (arrival.attempt, arrival.term) == (attempt, office.term);
@@ -194,7 +194,7 @@ async fn admit(office: &Office, attempt: u32) -> Result<Rc<Arrival>, Receipt> {
     match office.mark(&job).0 {
         Mark::None if job.phase == Phase::Moved => return Ok(Arrival::new(attempt, office.term)),
         Mark::Staged(staged) if staged == attempt => {
-            return Err(lost("the target has a new leader, who does not know what has arrived"));
+            return Err(lost("the target has a new leader and lost track of the received chunks"));
         }
         _ => {}
     }
@@ -210,6 +210,6 @@ async fn admit(office: &Office, attempt: u32) -> Result<Rc<Arrival>, Receipt> {
         Fate::Refused => {
             Err(not_yet("the target has keys in the slots, or they are part of another job"))
         }
-        Fate::Unknown => Err(not_yet("the target has no majority")),
+        Fate::Unknown => Err(not_yet("the target has no quorum")),
     }
 }

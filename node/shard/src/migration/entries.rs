@@ -1,4 +1,4 @@
-//! What leaders put into their shard's log to move slots, and what becomes of it.
+//! Builds and proposes the log entries of a slot migration, and tracks their outcomes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,21 +12,20 @@ use tokio::sync::oneshot;
 use crate::Shard;
 use crate::tags::MIGRATION;
 
-/// What has become of an entry.
+/// The outcome of an internal proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It has been applied, and did what it says.
+    /// The entry was applied successfully.
     Done,
-    /// It has been applied, and the engine has refused it.
+    /// The entry was applied, but the engine rejected one of its commands.
     Refused,
-    /// It may or may not be applied.
+    /// The entry may or may not be committed.
     Unknown,
 }
 
-/// Is told what has become of an entry.
 type Tell = Box<dyn FnOnce(Fate)>;
 
-/// Entries under way.
+/// Callbacks of the proposals in flight, by tag.
 #[derive(Default)]
 pub(crate) struct Entries {
     last: Cell<u64>,
@@ -34,7 +33,7 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    /// True if somebody has waited for it.
+    /// Runs the callback for `tag`. Returns whether there was one.
     fn settle(&self, tag: Option<u64>, fate: Fate) -> bool {
         let Some(tag) = tag.filter(|tag| MIGRATION.contains(tag)) else { return false };
         let waiting = self.waiting.borrow_mut().remove(&tag);
@@ -44,7 +43,7 @@ impl Entries {
     }
 }
 
-/// What a shard's log can say about slots.
+/// A change of the state of slots in a shard's log.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Say {
     Stage,
@@ -64,7 +63,7 @@ impl Say {
     }
 }
 
-/// The entry that changes what a shard does with slots.
+/// Builds the entry for a slot transition.
 fn change(say: Say, (job, attempt): (JobId, u32), slots: &SlotSet) -> Bytes {
     let (job, attempt, slots) = (job.to_string(), attempt.to_string(), slots.to_string());
     let mut words = vec![&b"quoris.slots"[..], say.word(), job.as_bytes(), attempt.as_bytes()];
@@ -72,7 +71,7 @@ fn change(say: Say, (job, attempt): (JobId, u32), slots: &SlotSet) -> Bytes {
     encoded(words.into_iter())
 }
 
-/// The entry that takes a parcel in.
+/// Builds the entry that imports one chunk.
 pub(super) fn import((job, attempt): (JobId, u32), records: &[u8]) -> Bytes {
     let (job, attempt) = (job.to_string(), attempt.to_string());
     let words = [b"quoris.import", job.as_bytes(), attempt.as_bytes(), records];
@@ -86,8 +85,8 @@ fn encoded<'a>(words: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Bytes 
 }
 
 impl Shard {
-    /// Puts an entry into the shard's log, behind all that clients have written so far, and calls
-    /// `tell` when it is known what has become of it.
+    /// Proposes an entry after the client batches proposed so far, and calls `callback` with its
+    /// outcome.
     pub(crate) fn put_and(&self, payload: Bytes, tell: impl FnOnce(Fate) + 'static) {
         let entries = &self.migrating.entries;
         let tag = entries.last.get().max(MIGRATION.start) + 1;
@@ -96,7 +95,7 @@ impl Shard {
         self.propose(tag, payload);
     }
 
-    /// Has the shard's log say something about slots, and waits until it does.
+    /// Proposes a slot transition and waits for its outcome.
     pub(super) async fn say(&self, say: Say, attempt: (JobId, u32), slots: &SlotSet) -> Fate {
         self.put(change(say, attempt, slots)).await
     }
@@ -108,7 +107,7 @@ impl Shard {
             && self.put(encoded([b"quoris.config", text].into_iter())).await == Fate::Done
     }
 
-    /// Puts an entry into the shard's log, and waits until it is known what has become of it.
+    /// Proposes an entry and waits for its outcome.
     pub(crate) async fn put(&self, payload: Bytes) -> Fate {
         let (sender, fate) = oneshot::channel();
         self.put_and(payload, |fate| {
@@ -118,7 +117,7 @@ impl Shard {
     }
 }
 
-/// An entry with this tag has been applied, and so many of its commands have failed.
+/// Completes the proposal with `tag`, which was applied with `failed` failing commands.
 pub(crate) fn applied(shard: &Shard, tag: Option<u64>, failed: usize) {
     let fate = if failed == 0 { Fate::Done } else { Fate::Refused };
     if shard.migrating.entries.settle(tag, fate) {
@@ -126,7 +125,7 @@ pub(crate) fn applied(shard: &Shard, tag: Option<u64>, failed: usize) {
     }
 }
 
-/// An entry with this tag has not been applied under it.
+/// Completes the proposal with `tag`, which was rejected or whose outcome is unknown.
 pub(crate) fn lost(shard: &Shard, tag: u64) {
     if shard.migrating.entries.settle(Some(tag), Fate::Unknown) {
         shard.migrating.ring();

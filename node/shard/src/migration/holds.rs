@@ -1,7 +1,8 @@
-//! Which commands wait because a slot is about to change hands.
+//! Holds commands for slots that are changing owner.
 //!
-//! Where a command goes is up to the topology; whether this shard serves a slot, to its own log. While
-//! the two do not agree, one of them is about to follow the other, and the command waits for that.
+//! The topology decides where a command is routed, and the shard's own log decides whether the
+//! shard serves a slot. While the two disagree, one is about to catch up with the other, and the
+//! command waits for that.
 
 use quoris_cluster::Route;
 use quoris_engine::{Slot, SlotSet, SlotState};
@@ -10,14 +11,14 @@ use quoris_topology::JobId;
 use crate::Shard;
 
 impl Shard {
-    /// Whether the shard serves a slot that the topology says is its own.
+    /// Whether this shard's log lets it serve `slot`, and no seal is in flight.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.engine.borrow().keyspace().slots().serves(slot)
             && !self.migrating.closing.borrow().contains(slot)
     }
 
-    /// Whether a command for a slot that the topology sends to `route` has to wait.
+    /// Whether a command for `slot`, which the topology routes to `route`, must wait.
     pub fn holds_back(&self, slot: Slot, leads: bool, route: &Route) -> bool {
         if self.migrating.closing.borrow().contains(slot) {
             return true;
@@ -26,7 +27,7 @@ impl Shard {
         let slots = engine.keyspace().slots();
         let is_here = matches!(route, Route::Local);
         match slots.state(slot) {
-            // The client would come back from a node that is not ready for it.
+            // A redirect before the release would be bounced back by the target.
             SlotState::Sealed if leads => !self.migrating.released.borrow().contains(slot),
             SlotState::Served => {
                 !is_here && leads && slots.attempt(slot).is_some_and(|last| self.is_news(last.job))
@@ -35,8 +36,8 @@ impl Shard {
         }
     }
 
-    /// Whether a job that has brought slots here, as the log says, is still open in this node's copy of
-    /// the topology.
+    /// Whether a job that has imported slots, according to the log, is still undecided in this
+    /// node's copy of the topology.
     fn is_news(&self, job: [u8; 20]) -> bool {
         let topology = self.cluster.topology();
         let home = self.cluster.formation().shard().id;
@@ -44,7 +45,7 @@ impl Shard {
         job.is_some_and(|job| job.to == home && !job.is_decided())
     }
 
-    /// Nothing for these slots joins the log from now on, until the log itself says so.
+    /// Holds all commands for `slots` while their seal entry is in flight.
     pub(super) fn close_slots(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
             self.migrating.closing.borrow_mut().insert(slot);
@@ -52,7 +53,7 @@ impl Shard {
         self.frontend().slots_turned();
     }
 
-    /// The end of [`Shard::close_slots`].
+    /// Undoes [`Shard::begin_sealing`].
     pub(super) fn open_slots(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
             self.migrating.closing.borrow_mut().remove(slot);
@@ -60,7 +61,7 @@ impl Shard {
         self.frontend().slots_turned();
     }
 
-    /// The slots are served by another shard: whoever waits is sent there.
+    /// Redirects the held commands for `slots`, which the target now serves.
     pub(super) fn release_slots(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
             self.migrating.released.borrow_mut().insert(slot);
@@ -69,14 +70,14 @@ impl Shard {
         self.frontend().slots_left(slots);
     }
 
-    /// The log has the last word about these slots again.
+    /// Undoes [`Shard::release_slots`], so that only the log decides about these slots.
     pub(super) fn forget_released(&self, slots: &SlotSet) {
         slots.iter().for_each(|slot| {
             self.migrating.released.borrow_mut().remove(slot);
         });
     }
 
-    /// An entry has changed which slots the shard serves, or a snapshot has.
+    /// Called when an entry or a snapshot has changed which slots the shard serves.
     pub(crate) fn slots_changed(&self) {
         self.migrating.has_garbage.set(true);
         self.frontend().slots_turned();

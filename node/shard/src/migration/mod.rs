@@ -1,31 +1,31 @@
-//! Slots that move between shards while clients use them.
+//! Online slot migration between shards.
 //!
-//! The topology has a record of each job, and [`quoris_topology::migration`] tells what its parts are and
-//! why they suffice. This is the part that does it: whoever leads the source of a job sends the slots
-//! ([`source`]), whoever leads the target takes them in ([`target`]), and both do what the record and
-//! their own log ask of a leader, be it a new one.
+//! The topology holds a record of each job; [`quoris_topology::migration`] describes the protocol
+//! and why it is safe. This module executes it. The leader of the source shard sends the slots
+//! ([`source`]), and the leader of the target shard imports them ([`target`]). Both derive their
+//! next action from the job record and their own shard's log, so a new leader can continue a job.
 //!
 //! ```text
 //!  source                                     target
 //!  begins an attempt                          stages the slots
-//!  engine ─▶ parcels ─▶ [outbox] ── stream ─▶ quoris.import, in the shard's log
+//!  engine ─▶ chunks ──▶ [outbox] ── stream ─▶ quoris.import, in the shard's log
 //!                          ▲                    │
-//!                          └──── receipts ◀─────┘  committed and applied
+//!                          └────── acks ◀───────┘  committed and applied
 //!  little is left: seals the slots
-//!  sends the rest, is confirmed everything
-//!  proposes the decision ─────▶ topology ────▶ serves the slots, and says so
-//!  lets clients go, who get MOVED ◀────────────┘
+//!  sends the rest and waits for all acks
+//!  proposes the decision ─────▶ topology ────▶ serves the slots and reports that
+//!  releases held clients with MOVED ◀──────────┘
 //!  drops the slots
 //! ```
 //!
-//! Nothing here waits for a clock where there is an event: everything that may let a job go on rings one
-//! bell ([`Migrating::ring`]), and whoever waits looks again.
+//! The tasks are event-driven. Every event that may unblock a job triggers one shared signal
+//! ([`MigrationState::notify`]), after which the waiting tasks recheck their conditions.
 //!
-//! # What clients see
+//! # Effect on clients
 //!
-//! A command for a slot that is about to change hands waits ([`holds`]); it is milliseconds, and then it
-//! runs or is redirected to a node that serves the slot already. Who waits for a key, caches what it read
-//! or listens to a channel of the shard is told as in Redis when a slot leaves.
+//! A command for a slot that is about to change owner is held for a few milliseconds ([`holds`]).
+//! It then runs, or is redirected to a node that already serves the slot. When a slot leaves,
+//! blocked clients, tracking clients and shard channel subscribers are notified as in Redis.
 
 mod arrival;
 mod entries;
@@ -54,23 +54,23 @@ pub(crate) use self::entries::{Fate, applied, lost};
 use crate::Shard;
 use crate::budget::Chore;
 
-/// Dropping what was in slots that have left.
+/// One step of freeing the keys of dropped slots.
 const PURGE: Chore = Chore::new("slot-purge", 5000);
-/// Between two looks at an engine that a script reads.
+/// Pause between purge steps, and poll interval while a paused script borrows the engine.
 const PAUSE: Duration = Duration::from_millis(1);
-/// After this long whoever waits looks again, for what rings no bell.
+/// Waiting tasks recheck after this long, for events that trigger no signal.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Jobs that this node has a part in, and what it knows beside the logs.
+/// In-memory state of the migration jobs that this node takes part in.
 pub(crate) struct Migrating {
     entries: Entries,
-    /// Slots that are about to be sealed: nothing for them may follow that in the log.
+    /// Slots whose seal entry is in flight. No write to them may follow it in the log.
     closing: RefCell<SlotSet>,
-    /// Slots that are still sealed here and served elsewhere.
+    /// Slots that are still sealed here but already served by the target.
     released: RefCell<SlotSet>,
     arrivals: RefCell<BTreeMap<JobId, Rc<Arrival>>>,
     bell: watch::Sender<()>,
-    /// Slots were emptied, and what was in them is to be dropped.
+    /// Whether dropped slots may have keys left to free.
     has_garbage: Cell<bool>,
     accepted: mpsc::UnboundedSender<arrival::Accepted>,
     inbox: RefCell<Option<mpsc::UnboundedReceiver<arrival::Accepted>>>,
@@ -93,13 +93,13 @@ impl Default for Migrating {
 }
 
 impl Migrating {
-    /// Something has happened that may let a job go on.
+    /// Wakes all tasks that wait for a job to become unblocked.
     pub(crate) fn ring(&self) {
         self.bell.send_replace(());
     }
 }
 
-/// Hears the bell. What has rung before [`Bell::listen`] is past.
+/// Receives [`MigrationState::notify`] signals.
 struct Bell(watch::Receiver<()>);
 
 impl Bell {
@@ -107,30 +107,31 @@ impl Bell {
         Bell(shard.migrating.bell.subscribe())
     }
 
-    /// From here on it is heard.
+    /// Discards earlier signals. Call it before checking a condition.
     fn listen(&mut self) {
         self.0.borrow_and_update();
     }
 
-    /// Waits until it has rung since, or for long enough to look again anyway.
+    /// Waits for a signal since [`ChangeSignal::mark_seen`], or for [`RECHECK_INTERVAL`].
     async fn rung(&mut self) {
         let _ = timeout(LOOK, self.0.changed()).await;
     }
 }
 
-/// Whether the log may speak of slots: a node of an older release would stop at such an entry.
+/// Whether all members support migration entries. An older release would stop at one.
 fn is_known_to_all(shard: &Shard) -> bool {
     shard.engine_version() >= version::MIGRATION
 }
 
-/// What a task does.
+/// Identifies a spawned task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Job(JobId, Side),
     Stream,
 }
 
-/// Does this node's part of all jobs, until it is dropped.
+/// Spawns a task for each job side that this node leads and for each incoming stream. Runs until
+/// dropped.
 pub(crate) async fn run(shard: Rc<Shard>) {
     let Some(mut inbox) = shard.migrating.inbox.take() else { return };
     let (mut standing, mut topology) = (shard.group().watch(), shard.cluster().changes());
@@ -158,13 +159,13 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             }
             Some(ended) = tasks.join_next(), if !tasks.is_empty() => match ended {
                 Ok(part) => { attended.remove(&part); }
-                Err(error) => tracing::error!("a migration's task has failed: {error}"),
+                Err(error) => tracing::error!(%error, "migration task failed"),
             },
         }
     }
 }
 
-/// The jobs that this node has to do something about, as the leader of a side.
+/// Returns the unsettled job sides of this shard, if this node is its leader.
 fn duties(shard: &Shard) -> Vec<(JobId, Side)> {
     if !shard.group().is_leader() {
         return Vec::new();
@@ -179,10 +180,10 @@ fn duties(shard: &Shard) -> Vec<(JobId, Side)> {
     topology.migrations().iter().flat_map(sides).collect()
 }
 
-/// Does one side of a job for as long as this node leads, or until there is nothing left to do.
+/// Drives one side of a job until it is finished or this node loses leadership.
 async fn attend(shard: Rc<Shard>, id: JobId, side: Side) -> Part {
     let office = Office::new(shard, id);
-    // Before it has applied what its log holds, a leader does not know what its shard has done.
+    // The state of the slots is known only after the log has been applied.
     if office.shard.group().renew_lease().await.is_err() {
         sleep(LOOK).await;
     } else if side == Side::Source {
@@ -193,7 +194,7 @@ async fn attend(shard: Rc<Shard>, id: JobId, side: Side) -> Part {
     Part::Job(id, side)
 }
 
-/// A leader's view of a job.
+/// A leader's context for one job, valid for one term.
 struct Office {
     shard: Rc<Shard>,
     id: JobId,
@@ -214,14 +215,15 @@ impl Office {
         sleep(delay).await;
     }
 
-    /// The job, for as long as this node leads in the same term.
+    /// Returns the job's record, or `None` if it is gone or this node no longer leads in the same
+    /// term.
     fn job(&self) -> Option<Migration> {
         let group = self.shard.group();
         let leads = group.is_leader() && group.term() == self.term;
         leads.then(|| self.shard.cluster().topology().migration(self.id).cloned()).flatten()
     }
 
-    /// What the shard's own log says about the slots of the job, and of which it does.
+    /// Returns the job's state according to this shard's log, and the slots that are in that state.
     fn mark(&self, job: &Migration) -> (Mark, SlotSet) {
         let engine = self.shard.engine.borrow();
         let slots = engine.keyspace().slots();
@@ -243,12 +245,12 @@ impl Office {
     }
 }
 
-/// The slots of a job, as the engine counts them.
+/// Converts the slots of a job to the engine's type.
 fn slots_of(job: &Migration) -> SlotSet {
     job.slots().filter_map(|slot| quoris_engine::Slot::new(slot.get())).collect()
 }
 
-/// Drops what was in slots that were emptied, on every replica, until it is dropped.
+/// Frees the keys of dropped slots in steps, on every replica. Runs until dropped.
 pub(crate) async fn purge(shard: Rc<Shard>) {
     let mut bell = Bell::of(&shard);
     loop {

@@ -1,7 +1,7 @@
-//! Parcels between the source that fills them and the target that confirms them.
+//! The source shard's window of unacknowledged migration chunks.
 //!
-//! A parcel is kept until it is confirmed, so that a stream that breaks can go on where it stopped.
-//! What is kept is bounded by whoever fills: see [`Outbox::has_room`].
+//! A chunk is kept until it is acknowledged, so that a broken stream can resume. The producer
+//! bounds the window by checking [`Outbox::has_room`].
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -10,10 +10,10 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use quoris_proto::migration::Parcel;
 
-/// Bytes that may be on their way.
+/// Maximum bytes of unacknowledged chunks.
 const WINDOW_BYTES: usize = 2 << 20;
 
-/// Parcels of one attempt that are not confirmed.
+/// The unacknowledged chunks of one attempt.
 #[derive(Default)]
 pub(super) struct Outbox {
     state: RefCell<State>,
@@ -21,14 +21,14 @@ pub(super) struct Outbox {
 
 #[derive(Default)]
 struct State {
-    /// The oldest first.
+    /// Oldest first.
     parcels: VecDeque<Bytes>,
     bytes: usize,
-    /// The number of the parcel before the first of them.
+    /// Number of the last acknowledged chunk.
     confirmed: u64,
-    /// How many of them the present stream has taken.
+    /// How many of the chunks the current stream has sent.
     taken: usize,
-    /// Which stream may take them.
+    /// Id of the current stream.
     stream: u64,
     waker: Option<Waker>,
 }
@@ -42,7 +42,6 @@ impl State {
 }
 
 impl Outbox {
-    /// Adds a parcel.
     pub(super) fn push(&self, records: Vec<u8>) {
         let state = &mut *self.state.borrow_mut();
         state.bytes += records.len();
@@ -50,23 +49,23 @@ impl Outbox {
         state.wake();
     }
 
-    /// Whether there may be another one.
+    /// Whether the window has room for another chunk.
     pub(super) fn has_room(&self) -> bool {
         self.state.borrow().bytes < WINDOW_BYTES
     }
 
-    /// Whether everything is confirmed.
+    /// Whether all chunks are acknowledged.
     pub(super) fn is_empty(&self) -> bool {
         self.state.borrow().parcels.is_empty()
     }
 
-    /// Bytes that are not confirmed.
+    /// Bytes of unacknowledged chunks.
     pub(super) fn bytes(&self) -> usize {
         self.state.borrow().bytes
     }
 
-    /// Everything up to a number has arrived. False if that is more than was sent, or less than was
-    /// confirmed before.
+    /// Acknowledges all chunks up to `number`. Returns false if it is beyond the last chunk or
+    /// below an earlier acknowledgment.
     pub(super) fn confirm(&self, number: u64) -> bool {
         let state = &mut *self.state.borrow_mut();
         let Some(count) = number.checked_sub(state.confirmed) else { return false };
@@ -80,7 +79,8 @@ impl Outbox {
         true
     }
 
-    /// A new stream is about to be opened; the one before takes nothing any more. Returns its number.
+    /// Ends the previous stream and returns the id of a new one, which starts at the first
+    /// unacknowledged chunk.
     pub(super) fn begin_stream(&self) -> u64 {
         let state = &mut *self.state.borrow_mut();
         state.stream += 1;
@@ -89,7 +89,7 @@ impl Outbox {
         state.stream
     }
 
-    /// The next parcel for a stream.
+    /// Returns the next chunk for `stream`, or `None` if a newer stream has replaced it.
     pub(super) fn poll_parcel(&self, stream: u64, cx: &mut Context<'_>) -> Poll<Option<Parcel>> {
         let state = &mut *self.state.borrow_mut();
         if state.stream != stream {

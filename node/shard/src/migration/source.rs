@@ -1,9 +1,9 @@
-//! What the leader of a source does about a job: sends its slots, and hands them over.
+//! The source leader's side of a migration: sends the slots and transfers their ownership.
 //!
-//! Keys are sent as they are, and again when they change, until little is left. Then the slots are
-//! *sealed*: clients wait, the rest is sent, and when the target has confirmed everything the decision is
-//! proposed. How long clients wait is what this is made for. So before the seal nothing may be under way
-//! that takes long, and after it nothing waits for its turn.
+//! Keys are sent once, and again whenever they change, until little is left. The slots are then
+//! *sealed*: clients are held, the rest is sent, and the decision is proposed once the target has
+//! acknowledged everything. The design minimizes the time for which clients are held: little data
+//! is in flight before the seal, and no rate limit applies after it.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -28,30 +28,33 @@ use super::{Bell, Office, PAUSE, is_known_to_all, slots_of};
 use crate::Shard;
 use crate::budget::Chore;
 
-/// Writing the next keys into a parcel. The target applies it in one go, so it is no more than one step.
+/// One step of exporting keys into a chunk. The target applies a chunk without yielding, so its
+/// size is limited to one step.
 const EXPORT: Chore = Chore::new("slot-export", 2000);
-/// Slots are sealed when about this much is left to be sent and confirmed …
+/// Slots are sealed when about this many bytes remain unsent or unacknowledged.
 const TAIL_BYTES: u64 = 256 << 10;
-/// … and twice as much whenever clients have written faster than that for so long.
+/// [`TAIL_BYTES`] doubles after each such interval, so that a migration ends even under heavy
+/// writes.
 const HASTE: Duration = Duration::from_secs(5);
-/// How long clients wait at most for the word that the target serves them.
+/// Maximum wait for the target to report that it serves the slots, and for a new attempt to appear
+/// in the topology.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// How long clients wait at most for the target to confirm the rest; then the attempt is given up.
+/// Maximum time for which sealed slots wait for the final acknowledgments. The attempt then fails.
 const SEALED_MAX: Duration = Duration::from_millis(1500);
 /// Initial backoff before a repeated attempt starts sending.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
 
-/// An attempt that this leader carries.
+/// State of the attempt that this leader is running.
 struct Carried {
     attempt: u32,
     carrier: u64,
     post: Rc<Post>,
-    /// Keeps a stream to the target.
+    /// The task that maintains the stream to the target. Aborted on drop.
     _streams: JoinSet<()>,
     exported: Exported,
-    /// Since when only changes are left.
+    /// When the initial scan of the slots finished. Only changed keys remain after that.
     walked: Option<Instant>,
-    /// Since when clients wait.
+    /// When the slots were sealed.
     sealed: Option<Instant>,
     /// The target has been sent a time at or after the seal.
     has_sent_time: bool,
@@ -59,21 +62,21 @@ struct Carried {
     meter: Meter,
 }
 
-/// What goes to the target, and what comes back.
+/// State shared with the stream task: outgoing chunks and the target's latest status.
 #[derive(Default)]
 struct Post {
     outbox: Outbox,
-    /// Why it has to begin anew.
+    /// Why the attempt must be restarted, if it must.
     lost: RefCell<Option<String>>,
     /// The target has staged the slots for this attempt.
     is_staged: Cell<bool>,
     /// The target serves the slots.
     is_served: Cell<bool>,
-    /// What keeps it from taking anything.
+    /// Why the stream is not making progress. Empty if it is.
     problem: RefCell<String>,
 }
 
-/// Does what the record and the log ask for, until there is nothing left.
+/// Performs the actions that the job record and the log call for, until the job is finished here.
 pub(super) async fn attend(office: &Office) {
     let mut bell = Bell::of(&office.shard);
     let mut carried: Option<Carried> = None;
@@ -93,9 +96,9 @@ pub(super) async fn attend(office: &Office) {
                 carried = office.begin(&job, std::mem::take(&mut reason)).await;
             }
             SourceDuty::Carry => {
-                let carried_on = carried.as_mut().expect("it carries the attempt");
+                let carried_on = carried.as_mut().expect("this leader runs the attempt");
                 if let Err(problem) = office.carry(&job, mark, carried_on, &mut bell).await {
-                    tracing::warn!("migration {}: attempt {}: {problem}", job.id, job.attempt);
+                    tracing::warn!(job = %job.id, attempt = job.attempt, error = %problem, "migration attempt failed");
                     (carried, reason) = (None, problem);
                 }
             }
@@ -127,7 +130,8 @@ pub(super) async fn attend(office: &Office) {
 }
 
 impl Office {
-    /// Begins the next attempt; none if somebody else has, or nobody knows.
+    /// Starts the next attempt. Returns `None` if another leader has started it, the job is decided
+    /// or the outcome is unknown.
     async fn begin(&self, job: &Migration, reason: String) -> Option<Carried> {
         let shard = &self.shard;
         let (attempt, carrier) = (job.attempt + 1, shard.rng.borrow_mut().next_u64());
@@ -145,7 +149,7 @@ impl Office {
         if (job.attempt, job.carrier) != (attempt, carrier) || job.is_decided() {
             return None;
         }
-        // While a script reads, nothing is begun.
+        // Wait while a paused script borrows the engine.
         while let Err(_busy) = shard.engine.try_borrow_mut() {
             sleep(PAUSE).await;
         }
@@ -171,7 +175,8 @@ impl Office {
         })
     }
 
-    /// Sends some more, or does what comes next.
+    /// Takes one step: sends a chunk, seals the slots or proposes the decision. An error ends the
+    /// attempt.
     async fn carry(
         &self,
         job: &Migration,
@@ -185,10 +190,11 @@ impl Office {
         let is_sealed = matches!(mark, Mark::Sealed(_));
         self.tell(is_sealed, carried);
         if is_sealed && carried.sealed.get_or_insert_with(Instant::now).elapsed() > SEALED_MAX {
-            return Err("the target took too long to confirm the rest".to_owned());
+            return Err("timed out waiting for the target to acknowledge the last chunks".to_owned());
         }
         let outbox = &carried.post.outbox;
-        // Slots without keys make no parcel whose receipt would say that the target knows of them.
+        // Wait for the target to stage the slots. Empty slots produce no chunk whose ack would
+        // prove that.
         let is_taken = carried.post.is_staged.get() && outbox.has_room();
         if !is_taken || job.is_paused && !is_sealed {
             bell.rung().await;
@@ -198,7 +204,7 @@ impl Office {
             return Ok(());
         }
         let Some(left) = self.export(carried)? else {
-            // A script reads, and nothing changes meanwhile.
+            // A paused script borrows the engine.
             sleep(PAUSE).await;
             return Ok(());
         };
@@ -219,13 +225,13 @@ impl Office {
         if !is_sealed && carried.is_near_the_end() {
             return self.seal(job, carried.attempt).await;
         }
-        // Clients have their turn.
+        // Let clients run.
         yield_now().await;
         Ok(())
     }
 
-    /// Reads the next keys, and sends them. Returns how much is left as of now, if that
-    /// can be told.
+    /// Exports the next keys into the outbox. Returns the export's progress, or `None` if the
+    /// engine is borrowed.
     fn export(&self, carried: &mut Carried) -> Result<Option<Exported>, String> {
         let (shard, mut parcel) = (&self.shard, Vec::new());
         let exported = shard.step(&EXPORT, |work| {
@@ -245,10 +251,10 @@ impl Office {
         Ok(Some(exported))
     }
 
-    /// Has clients wait from here on.
+    /// Seals the slots. Clients that access them are held from here on.
     async fn seal(&self, job: &Migration, attempt: u32) -> Result<(), String> {
         let (shard, slots) = (&self.shard, slots_of(job));
-        // What they have written so far goes first.
+        // Pending client writes must precede the seal in the log.
         shard.frontend().close_batch();
         shard.close_slots(&slots);
         let fate = shard.say(Say::Seal, (job.id, attempt), &slots).await;
@@ -256,27 +262,28 @@ impl Office {
         match fate {
             Fate::Done => Ok(()),
             Fate::Refused => Err("the source cannot seal the slots".to_owned()),
-            Fate::Unknown => Err("the source has no majority".to_owned()),
+            Fate::Unknown => Err("the source has no quorum".to_owned()),
         }
     }
 
-    /// Has the topology take a step. Whether it has, the record will tell.
+    /// Proposes a step of the job to the topology group. The caller reads the result from the job
+    /// record.
     pub(super) async fn decide(&self, step: Step) {
         let cluster = self.shard.cluster();
         match cluster.propose(&cluster.step(self.id, step)).await {
             Ok(()) => self.backoff.borrow_mut().reset(),
             Err(ProposeError::Refused(reason)) => {
                 let reason = String::from_utf8_lossy(&reason);
-                tracing::info!("migration {}: the topology refuses: {reason}", self.id);
+                tracing::info!(job = %self.id, %reason, "the topology group rejected a migration step");
             }
             Err(error) => {
-                tracing::debug!("migration {}: ask the topology: {error}", self.id);
+                tracing::debug!(job = %self.id, %error, "failed to propose a migration step");
                 self.back_off().await;
             }
         }
     }
 
-    /// Waits until the target serves the slots: clients that were sent there before would be sent back.
+    /// Waits until the target serves the slots. Clients redirected earlier would be bounced back.
     async fn await_successor(&self, carried: Option<&Carried>, bell: &mut Bell) {
         let until = Instant::now() + FAREWELL;
         loop {
@@ -290,7 +297,7 @@ impl Office {
         }
     }
 
-    /// Notes how far it is, for whoever asks.
+    /// Publishes the attempt's progress.
     fn tell(&self, is_sealed: bool, carried: &mut Carried) {
         let Exported { keys_sent, keys_left, bytes_sent, .. } = carried.exported;
         if !carried.meter.look(is_sealed, bytes_sent) {
@@ -310,7 +317,7 @@ impl Office {
 }
 
 impl Carried {
-    /// Whether so little is left that clients will hardly notice.
+    /// Whether little enough data remains to seal the slots.
     fn is_near_the_end(&self) -> bool {
         let Some(walked) = self.walked else { return false };
         let Exported { bytes_left, bytes_held, .. } = self.exported;
@@ -320,18 +327,18 @@ impl Carried {
     }
 }
 
-/// What was told last of how far it is.
+/// Throttles progress reports and measures the transfer rate.
 #[derive(Default)]
 struct Meter {
     told: Option<Instant>,
     is_sealed: bool,
     bytes: u64,
-    /// Bytes in a second, of late.
+    /// Bytes per second since the previous report.
     rate: u64,
 }
 
 impl Meter {
-    /// Whether there is something to tell: once a second, or when clients begin to wait.
+    /// Returns whether a report is due: once per second, and when the slots are sealed.
     fn look(&mut self, is_sealed: bool, bytes: u64) -> bool {
         let passed = self.told.map(|told| told.elapsed());
         let is_due = passed.is_none_or(|passed| passed >= Duration::from_secs(1));
@@ -346,18 +353,18 @@ impl Meter {
     }
 }
 
-/// Keeps to `migration-max-bytes-per-sec`, whatever that is by then.
+/// Enforces the current value of `migration-max-bytes-per-sec`.
 struct Pace {
-    /// When the last parcel was sent, or could have been.
+    /// When the last chunk was sent, or was due to be.
     from: Instant,
     bytes: usize,
 }
 
 impl Pace {
-    /// How far a parcel may be behind its time and count as in time.
+    /// How late a chunk may be sent without delaying the following ones.
     const SLACK: Duration = Duration::from_millis(10);
 
-    /// When the next parcel may be sent.
+    /// The earliest time for the next chunk.
     fn next(&self, shard: &Shard) -> Instant {
         let rate = shard.frontend().options().migration_bytes_per_sec;
         let wait = rate.map(|rate| Duration::from_secs_f64(self.bytes as f64 / rate as f64));
@@ -370,7 +377,8 @@ impl Pace {
         self.bytes = bytes;
     }
 
-    /// Whether there may be more. If not, waits until then, or until something has happened.
+    /// Returns true if a chunk may be sent now. Otherwise waits until then or for a signal, and
+    /// returns false.
     async fn allows(&self, shard: &Shard, bell: &mut Bell) -> bool {
         let next = self.next(shard);
         if next <= Instant::now() {
@@ -384,24 +392,24 @@ impl Pace {
     }
 }
 
-/// Keeps a stream to whoever leads the target, until it is dropped.
+/// Maintains a stream to the target's leader, reconnecting with backoff. Runs until dropped.
 async fn keep_stream(shard: Rc<Shard>, way: (JobId, u32, ShardId), post: Rc<Post>) {
     let mut backoff = shard.cluster().retry_backoff();
     loop {
         let problem = match converse(&shard, way, &post).await {
             Ok(()) => {
                 backoff.reset();
-                "the stream to the target has broken".to_owned()
+                "the stream to the target was closed".to_owned()
             }
             Err(problem) => problem,
         };
-        tracing::debug!("migration {}: {problem}", way.0);
+        tracing::debug!(job = %way.0, error = %problem, "migration stream ended");
         *post.problem.borrow_mut() = problem;
         sleep(backoff.next_delay()).await;
     }
 }
 
-/// Sends parcels on one stream until it ends.
+/// Sends chunks on one stream until it ends.
 async fn converse(
     shard: &Rc<Shard>,
     (id, attempt, to): (JobId, u32, ShardId),
@@ -417,7 +425,7 @@ async fn converse(
         parcel
     });
     let receipts = cluster.transfer(leader, (id, attempt), SendWrapper::new(parcels)).await;
-    let mut receipts = receipts.map_err(|error| format!("reach node {leader}: {error}"))?;
+    let mut receipts = receipts.map_err(|error| format!("failed to reach node {leader}: {error}"))?;
     while let Some(receipt) = receipts.next().await {
         post.hear(receipt)?;
         shard.migrating.ring();
@@ -426,10 +434,10 @@ async fn converse(
 }
 
 impl Post {
-    /// Takes in what the target says.
+    /// Processes an acknowledgment from the target.
     ///
     /// # Errors
-    /// Why it takes nothing on this stream.
+    /// Returns the target's reason if it is not ready to receive.
     fn hear(&self, receipt: Receipt) -> Result<(), String> {
         let standing = receipt.standing();
         let has_lost = standing == Standing::Lost

@@ -1,11 +1,11 @@
-//! What the leader of a target does about a job. What arrives takes its own way: see [`super::arrival`].
+//! The target leader's side of a migration. Incoming chunks are handled by [`super::receiver`].
 
 use quoris_topology::migration::{Mark, Side, Step, TargetDuty};
 
 use super::entries::{Fate, Say};
 use super::{Bell, Office};
 
-/// Does what the record and the log ask for, until there is nothing left.
+/// Performs the actions that the job record and the log call for, until the job is finished here.
 pub(super) async fn attend(office: &Office) {
     let mut bell = Bell::of(&office.shard);
     loop {
@@ -23,7 +23,7 @@ pub(super) async fn attend(office: &Office) {
                 bell.rung().await;
                 continue;
             }
-            // The slots are staged when the source has something to send.
+            // The slots are staged when the source opens its stream.
             TargetDuty::Wait | TargetDuty::Stage | TargetDuty::Keep => {
                 bell.rung().await;
                 continue;
@@ -38,7 +38,7 @@ pub(super) async fn attend(office: &Office) {
             TargetDuty::Rest => return,
         };
         if office.shard.say(say, (office.id, attempt), &slots).await != Fate::Done {
-            tracing::warn!("migration {}: the log refuses to {say:?}", office.id);
+            tracing::warn!(job = %office.id, transition = ?say, "failed to apply a slot transition");
             office.back_off().await;
         }
     }

@@ -1,17 +1,14 @@
-//! A disk in memory that forgets what was not synced, repeatably.
+//! A deterministic in-memory disk that simulates crashes and I/O errors.
 //!
-//! Every file has two contents: what a reader sees, and what the platter has.
-//! Writes go to the first and are queued for the second; `sync_data` drains the
-//! queue. Names work the same way, per directory, drained by `sync_dir`. A
-//! crash keeps a seeded prefix of every queue, the next write possibly in part
-//! (its rest missing, or zeros where the length reached the disk before the
-//! data did, or its last sector scrambled), and loses the rest; but of what only overwrites bytes that the
-//! platter has, it may keep any part. Whatever was open before is dead afterwards:
-//! it belonged to the process that crashed.
+//! Every file has a visible content (the page cache) and a durable content. Writes change the
+//! former and are queued for the latter, and `sync_data` drains the queue. Directory entries work
+//! the same way, with `sync_dir`. A crash keeps a seeded prefix of every queue and loses the rest.
+//! The first lost write may be torn: its end is missing or zero-filled, or its last sector is
+//! scrambled. Later writes that only overwrite durable bytes may survive in any combination.
+//! Handles opened before a crash are invalid afterwards.
 //!
-//! A failed sync drops the queue and reports the error once, as Linux does: a
-//! caller that just tries again is told that all is well while its bytes are
-//! gone.
+//! As on Linux, a failed sync drops the queue and reports the error only once, so a retry succeeds
+//! although the data is lost.
 
 mod faults;
 mod state;
@@ -41,10 +38,10 @@ impl Fault {
     }
 }
 
-/// A deterministic disk in memory; clones are the same disk.
+/// A deterministic in-memory disk. Clones share their state.
 ///
-/// The one that a test or a simulation keeps survives every crash. A node gets
-/// [`MemoryDisk::mount`], which dies with it.
+/// A handle from [`MemoryDisk::new`] survives crashes and is meant for the test or simulation. A
+/// node gets one from [`MemoryDisk::mount`], which a crash invalidates.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
@@ -54,19 +51,18 @@ pub struct MemoryDisk {
 }
 
 impl MemoryDisk {
-    /// An empty disk.
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
     }
 
-    /// The disk as one run of a node sees it: unusable after the next crash.
+    /// Returns a handle for one run of a node, which is invalid after the next crash.
     pub fn mount(&self) -> Arc<dyn Disk> {
         let generation = self.state().generation;
         Arc::new(MemoryDisk { state: self.state.clone(), mounted: Some(generation) })
     }
 
-    /// Cuts the power: loses what was not synced, as `seed` chooses, and
-    /// invalidates open files, locks and mounts.
+    /// Simulates a power failure: loses unsynced data as determined by `seed`, and invalidates open
+    /// files, locks and mounts.
     pub fn crash(&self, seed: u64) {
         self.state().crash(seed);
     }
@@ -77,8 +73,8 @@ impl MemoryDisk {
         self.state().ignore_syncs = ignore;
     }
 
-    /// Ends the process that has it mounted: its files and locks are invalid, and what it has
-    /// written is still there, if not all on the platter.
+    /// Simulates a process crash: invalidates open files, locks and mounts. Unsynced writes stay
+    /// visible.
     pub fn unmount(&self) {
         self.state().unmount();
     }
@@ -93,39 +89,38 @@ impl MemoryDisk {
         self.state().faults.syncs.set(fault, count);
     }
 
-    /// The next `count` changes of names and syncs of directories fail.
+    /// The next `count` creations, renames, removals and directory syncs fail.
     pub fn fail_names(&self, fault: Fault, count: u32) {
         self.state().faults.names.set(fault, count);
     }
 
-    /// While it is full, what is there can be written over, and nothing can be added.
+    /// While the disk is full, files can be overwritten but not created or extended.
     pub fn set_full(&self, is_full: bool) {
         self.state().faults.is_full = is_full;
     }
 
-    /// While it is slow, files say so to those who are about to write.
+    /// While the disk is slow, its files report [`IoPressure::Slow`].
     pub fn set_slow(&self, is_slow: bool) {
         self.state().faults.is_slow = is_slow;
     }
 
-    /// Ends all faults of the device, and makes room.
+    /// Clears all injected faults, including the full and slow states.
     pub fn mend(&self) {
         self.state().faults.mend();
     }
 
-    /// How many errors it has returned because it was told to fail, or to be full.
+    /// Number of injected errors returned so far.
     pub fn fault_count(&self) -> u64 {
         self.state().faults.returned
     }
 
-    /// Lets `changes` more changes through (writes, syncs, creations, renames,
-    /// removals); what comes after fails until [`MemoryDisk::crash`], as for a
-    /// process that dies in the middle of something.
+    /// Allows `changes` more changes (writes, syncs, creations, renames, removals). All later ones
+    /// fail until [`MemoryDisk::crash`], which simulates a crash in the middle of an operation.
     pub fn cut_power_after(&self, changes: u64) {
         self.state().changes_left = Some(changes);
     }
 
-    /// Flips the bits of `mask` in one byte, on the platter as well.
+    /// Flips the bits of `mask` in one byte, in both the visible and the durable content.
     ///
     /// # Errors
     /// `NotFound` for an unknown file, `UnexpectedEof` past its end.
@@ -133,7 +128,7 @@ impl MemoryDisk {
         self.state().corrupt(path, offset, mask)
     }
 
-    /// File syncs that reached the platter so far; for tests of group commit.
+    /// Number of successful file syncs, for tests of group commit.
     pub fn sync_count(&self) -> u64 {
         self.state().sync_count
     }

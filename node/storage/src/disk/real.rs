@@ -1,5 +1,5 @@
-//! The operating system's file system.
-#![expect(clippy::disallowed_methods, reason = "how long a real disk takes is real time")]
+//! [`Disk`] on the operating system's file system.
+#![expect(clippy::disallowed_methods, reason = "the latency of a real disk is measured in real time")]
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use super::{Disk, DiskFile, DiskLock, OpenMode, Strain, parent};
 
-/// Copying a batch into the page cache takes microseconds. One that takes this long has waited …
+/// A write to the page cache takes microseconds. One that takes this long has blocked.
 const WAIT_MIN: Duration = Duration::from_millis(3);
-/// … and others will for a while: the kernel is writing back, or commits the file system's journal.
+/// How long the disk counts as slow after that: the kernel is writing back or committing the file
+/// system journal.
 const SLOW_FOR: Duration = Duration::from_secs(1);
 
-/// What this process's files have to do with each other: usually they share a disk.
+/// I/O pressure across all files of this process, which usually share a disk.
 static STRAIN: LazyLock<Shared> = LazyLock::new(|| Shared {
     base: Instant::now(),
     syncing: AtomicUsize::new(0),
@@ -36,8 +37,7 @@ impl Shared {
     }
 }
 
-/// The operating system's file system; what [`Disk`] promises comes from
-/// `fdatasync` and `fsync`.
+/// The operating system's file system, with durability from `fdatasync` and `fsync`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -119,7 +119,7 @@ impl DiskFile for RealFile {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let begun = Instant::now();
         let written = self.0.write_all_at(bytes, offset);
-        // What is large takes its time without waiting for anybody.
+        // A large write is slow even without blocking.
         if begun.elapsed() >= WAIT_MIN && bytes.len() <= 1 << 20 {
             let until = STRAIN.now() + SLOW_FOR.as_nanos() as u64;
             STRAIN.slow_until.store(until, Ordering::Relaxed);

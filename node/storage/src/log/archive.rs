@@ -1,22 +1,23 @@
-//! The log of a shard, kept elsewhere for as long as somebody may want to go back to it.
+//! The log archive of a shard, for point-in-time recovery.
 //!
-//! An archive has a directory for each shard, and in that:
+//! An archive has one directory per shard, which contains:
 //!
 //! ```text
 //! <first index, 20 digits>-<last index, 10 or more>.aof   a segment
-//! manifest.txt                                            a line about each, for people
-//! watermark-<node>.txt                                    see [`Watermarks`]
-//! <node>.tmp                                              one that a node is writing
+//! manifest.txt                                            a human-readable list of the segments
+//! watermark-<node>.txt                                    see `Watermarks`
+//! <node>.tmp                                              a segment that a node is writing
 //! ```
 //!
-//! A segment has the format of the log's own; its life is its last index. It holds entries only that
-//! are committed, so that it is the same whichever replica wrote it, and has no truncations.
+//! An archived segment has the same format as a log segment, with its last index as the sequence
+//! number. It holds only committed entries and no truncations, so its entries do not depend on
+//! which replica wrote it.
 //!
-//! # Every entry is there once
+//! # Concurrent writers
 //!
-//! Whoever archives looks how far the archive reaches, and goes on from there: replicas that share
-//! one need not know of each other, and a new leader goes on where the last one was. Should two do so
-//! at the same moment, the longer segment stays; readers pass over what they have had.
+//! A writer lists the archive and continues from its end, so replicas that share an archive need no
+//! coordination, even across leader changes. If two write at the same time, a segment that is
+//! contained in another is removed, and readers skip entries that they have already seen.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use crate::disk::{Disk, DiskFile, OpenMode, replace_file};
 use crate::frame::Place;
 use crate::{read_file, utc};
 
-/// Written at once.
+/// Size of one write.
 const PIECE_BYTES: usize = 1 << 20;
 
 const MANIFEST: &str = "manifest.txt";
@@ -42,7 +43,7 @@ const TITLE: &str = "\
 #        first         last  from                      until                            bytes
 ";
 
-/// Whether a file of that name may lie beside archived segments.
+/// Whether `name` is one of the non-segment files of an archive.
 pub(super) fn is_beside(name: &str) -> bool {
     name == MANIFEST
         || name.starts_with(WATERMARK_PREFIX)
@@ -56,7 +57,6 @@ pub struct ArchivedSegment {
     pub first: u64,
     /// Index of its last entry.
     pub last: u64,
-    /// The file.
     pub path: PathBuf,
 }
 
@@ -68,17 +68,18 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// That of a shard in the directory `dir`, which has to exist: it may be a disk that is missing.
+    /// The archive of `shard` under `dir`. `dir` is never created, because it may be an unmounted
+    /// volume.
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, shard: &str) -> Archive {
         Archive { disk, dir: dir.join(shard) }
     }
 
-    /// Where its segments are.
+    /// The directory of this shard's segments.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// What is there, in the order of the first entries.
+    /// Lists the segments, ordered by first index.
     ///
     /// # Errors
     /// [`LogError::Io`], also if the directory of all shards is missing.
@@ -99,11 +100,12 @@ impl Archive {
         Ok(names.iter().filter_map(segment).collect())
     }
 
-    /// Adds entries out of the log in `log`; `node` writes them, one stretch at a time.
+    /// Copies `range` from the log directory `log` into a new segment. `node` names the temporary
+    /// file, so a node must add one range at a time.
     ///
     /// # Errors
-    /// [`LogError::Io`]; [`LogError::OutOfOrder`] if the log does not have them, which may be so
-    /// because it was purged meanwhile.
+    /// [`LogError::Io`], or [`LogError::OutOfOrder`] if the log lacks the entries, for example
+    /// after a concurrent purge.
     pub fn add(&self, log: &Path, stretch: &Stretch, node: &str) -> Result<(), LogError> {
         let there = self.segments()?;
         let create = self.disk.create_dir_all(&self.dir);
@@ -112,7 +114,7 @@ impl Archive {
         let mut writer = Writer::begin(&*self.disk, &path, stretch, there.last())?;
         let copied = writer.copy(LogTail::starting_at(self.disk.clone(), log, stretch.first));
         if copied.is_err() {
-            // The archive may be full, and what is left of this one is of no use.
+            // Remove the partial file, because the archive may be full.
             let _ = self.disk.remove_file(&path);
         }
         copied?;
@@ -190,7 +192,6 @@ impl Archive {
         Ok(())
     }
 
-    /// Adds a line to the page for people.
     fn note(&self, line: &str) -> Result<(), LogError> {
         let mut text = self.manifest();
         if text.is_empty() {
@@ -200,7 +201,7 @@ impl Archive {
         self.write_manifest(&text)
     }
 
-    /// The page for people; nothing depends on it.
+    /// Reads the manifest, which is only informational. Empty on any error.
     fn manifest(&self) -> Vec<u8> {
         read_file(&*self.disk, &self.dir.join(MANIFEST)).unwrap_or_default()
     }
@@ -248,7 +249,7 @@ impl<'a> Writer<'a> {
         Ok(Writer { stretch, path, file, buffer, written: 0, next, times: None })
     }
 
-    /// Takes the entries out of a log; durable on return.
+    /// Copies the entries from `log` and syncs the file.
     fn copy(&mut self, mut log: LogTail) -> Result<(), LogError> {
         let (mut outcome, last) = (Ok(()), self.stretch.last);
         let read = log.read_while(|item| {
@@ -262,7 +263,7 @@ impl<'a> Writer<'a> {
         });
         outcome?;
         if self.next <= last {
-            // Damage would explain it better than that something is missing.
+            // Prefer a read error, which explains why entries are missing.
             read?;
             let (path, expected) = (self.path.to_owned(), self.next);
             return Err(LogError::OutOfOrder { path, expected, got: last });
@@ -291,7 +292,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// What people are told of it.
+    /// Formats this segment's line in the manifest.
     fn line(&self) -> String {
         let Stretch { first, last, .. } = self.stretch;
         let [from, until] = match self.times {

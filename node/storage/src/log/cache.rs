@@ -22,8 +22,8 @@ impl Cache {
         self.records.front().map(|record| record.index)
     }
 
-    /// Adds a record, and forgets the oldest whose successors fill the memory that there is.
-    /// Records from `written` on are not in their files yet and have to stay.
+    /// Adds a record, and evicts the oldest records while the rest still fill the cache. Records
+    /// from index `written` on are not in their files yet and are never evicted.
     pub fn push(&mut self, record: Record, written: u64) {
         self.bytes += weight(&record);
         self.records.push_back(record);
@@ -41,7 +41,7 @@ impl Cache {
         self.bytes
     }
 
-    /// Forgets the oldest of the records up to `index` until no more than `bytes` are held.
+    /// Evicts the oldest records up to `index` until at most `bytes` are cached.
     pub fn release(&mut self, index: u64, bytes: usize) {
         while self.bytes > bytes && self.first_index().is_some_and(|first| first <= index) {
             self.pop_front();

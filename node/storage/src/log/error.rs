@@ -1,25 +1,23 @@
-//! What can go wrong with the log, in words for the person who has to act.
+//! Errors of the log, with messages that tell the operator what to do.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why the log could not do what was asked.
+/// An error of a [`Log`](super::Log) or an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error(
         "{path}: cannot {action}: {source}; check the device and its free space, then restart",
         path = path.display()
     )]
     Io {
-        /// What was attempted, as a verb phrase.
+        /// The failed operation, as a verb phrase.
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The operating system's answer.
         source: io::Error,
     },
-    /// Bytes that were complete once are damaged.
+    /// A record that had been completely written is corrupt.
     #[error(
         "{path}: the record at byte {offset} is damaged ({detail}) and is not the torn end of the \
          log; restore the data directory from a backup, or let this node be rebuilt by its peers: \
@@ -31,7 +29,6 @@ pub enum LogError {
         path: PathBuf,
         /// Where the bad record starts, in bytes.
         offset: u64,
-        /// What is wrong with it.
         detail: String,
     },
     /// A segment's header is unreadable, or of another format.
@@ -43,16 +40,14 @@ pub enum LogError {
     Segment {
         /// The segment.
         path: PathBuf,
-        /// What is wrong with it.
         detail: String,
     },
-    /// A file that the log did not make.
+    /// The directory contains a file that does not belong to the log.
     #[error(
         "{path}: not a segment of this log; move it away or choose another directory",
         path = path.display()
     )]
     Foreign {
-        /// The file.
         path: PathBuf,
     },
     /// An earlier write or sync failed, so the end of the log is unknown.

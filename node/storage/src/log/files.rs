@@ -1,4 +1,4 @@
-//! How the log comes by its files and gives them away.
+//! Creates, rolls, recycles and removes segment files.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,30 +10,29 @@ use super::{Log, Purged, recover};
 use crate::sync::SyncTicket;
 use crate::watermark::Position;
 
-/// A due roll waits until no more than this many bytes are unsynced if it has
-/// to sync them, because it does so on the caller's thread.
+/// A roll syncs on the caller's thread, so it is postponed while more than this many bytes are
+/// unsynced.
 const ROLL_UNSYNCED_BYTES_MAX: u64 = 1024 * 1024;
 
-/// A roll waits no longer once the segment is this many times as long as it
-/// should be: the disk cannot keep up, and whoever writes has to feel it.
+/// A roll is no longer postponed once the segment is this many times its target size. The disk
+/// cannot keep up, and the sync applies backpressure.
 const ROLL_OVERDUE: u64 = 8;
 
-/// Files that the log needs no more. Removing one takes as long as it is large: do it where nobody
-/// waits.
+/// Purged files that are not recycled. Removal takes time proportional to their size, so it belongs
+/// off the node thread.
 #[derive(Debug, Default)]
 #[must_use = "the files stay until the next start"]
 pub struct Surplus(pub(super) Vec<(PathBuf, Arc<SegmentFile>)>);
 
 impl Surplus {
-    /// Whether there is nothing to remove.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Removes them.
+    /// Removes the files.
     ///
     /// # Errors
-    /// The first that the operating system returned; the others are removed nevertheless.
+    /// Returns the first I/O error. The other files are still removed.
     pub fn remove(self) -> io::Result<()> {
         let mut outcome = Ok(());
         for (path, file) in self.0 {
@@ -49,7 +48,7 @@ impl Log {
     pub(super) fn roll_if_due(&mut self, next: u64) -> Result<(), LogError> {
         let Some(newest) = self.segments.last() else { return self.roll(next) };
         let other_way = newest.relaxed != self.relaxed;
-        // Names have to ascend, and after truncating everything `next` may be low.
+        // Names must ascend, and `next` may be lower after a truncation of the whole log.
         if newest.len < self.options.segment_bytes && !other_way || next < newest.first {
             return Ok(());
         }
@@ -83,17 +82,18 @@ impl Log {
         self.life_next += 1;
         let segment = Segment::create(&self.disk, &self.dir, header, base, spare.as_ref())?;
         if self.relaxed && newest.is_none_or(|newest| !newest.relaxed) {
-            // Unlike those that follow it, its predecessor does not say that it is relaxed.
+            // Sync the header, because no relaxed predecessor shows that this segment may be torn.
             segment.file.sync().map_err(LogError::io("sync the segment", segment.path()))?;
         }
-        // The header counts like a record, so that the first one does not vouch for it.
+        // The header counts as unsynced bytes, so that the first record does not claim that it was
+        // synced.
         self.written += segment.len;
         self.largest = 0;
         self.segments.push(segment);
         Ok(())
     }
 
-    /// Removes the segments after `keeper`, whose truncation mark voids them.
+    /// Removes the segments after `keeper`, whose truncate record discards them.
     pub(super) fn remove_after(&mut self, keeper: usize) -> Result<(), LogError> {
         if keeper + 1 == self.segments.len() {
             return Ok(());
@@ -111,11 +111,11 @@ impl Log {
             .inspect_err(|error| self.sync.fail(&error.to_string()))
     }
 
-    /// Takes the files of purged segments for spare, and puts those aside that there are enough of:
-    /// they have the names of spare files too, and are removed at the next start at the latest.
+    /// Completes a purge by recycling its files up to the spare limit. The others become obsolete;
+    /// they are named like spare files, so the next start removes any that remain.
     ///
     /// # Errors
-    /// What [`Purge::run`](super::Purge::run) has returned. The log refuses everything but reads then.
+    /// Returns the error of [`Purge::run`](super::Purge::run). The log then allows only reads.
     pub fn end_purge(&mut self, purged: Result<Purged, LogError>) -> Result<(), LogError> {
         let purged = purged.inspect_err(|error| self.sync.fail(&error.to_string()))?;
         if let Some(written) = purged.all_of {

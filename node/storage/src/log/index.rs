@@ -1,23 +1,22 @@
-//! Where the records are: one line per run of about 64 KiB.
+//! A sparse in-memory index of record positions, with one entry per run of about 64 KiB.
 //!
-//! A run is a stretch of consecutive records of one term that stand one after
-//! another in one segment. A truncation ends the run it cuts into, and what is
-//! appended next starts a new one; so the dead records between the two belong
-//! to no run and are never seen by a reader.
+//! A run is a sequence of consecutive records of one term that are adjacent in one segment. A
+//! truncation ends the run that it falls into, and the next append starts a new one, so the
+//! discarded records in between belong to no run and are never read.
 
 use std::collections::VecDeque;
 
 /// A run grows to this many bytes, which bounds what a reader has to skip.
 const RUN_BYTES: u64 = 64 * 1024;
 
-/// A stretch of records; it ends where the next begins.
+/// A sequence of adjacent records. It ends where the next run begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Run {
     /// Index of its first record.
     pub index: u64,
     /// Term of all its records.
     pub term: u64,
-    /// The life of the segment.
+    /// Sequence number of the segment.
     pub segment: u64,
     /// Offset of its first record in the segment.
     pub offset: u64,
@@ -29,12 +28,12 @@ pub(super) struct Run {
 #[derive(Debug, Default)]
 pub(super) struct Index {
     runs: VecDeque<Run>,
-    /// The last run was cut, so that the next record starts another.
+    /// Whether the last run was truncated, so that the next record starts a new one.
     cut: bool,
 }
 
 impl Index {
-    /// Notes a record that was appended: the run it would begin.
+    /// Adds an appended record, given as the run that it would start.
     pub fn note(&mut self, run: Run) {
         let joins = self.runs.back().is_some_and(|last| {
             !self.cut
@@ -59,7 +58,7 @@ impl Index {
         Some((run, self.runs.get(after).map(|next| next.index)))
     }
 
-    /// The runs from the one on that holds `index`.
+    /// Iterates over the runs, starting with the one that holds `index`.
     pub fn runs_from(&self, index: u64) -> impl Iterator<Item = &Run> {
         let after = self.runs.partition_point(|run| run.index <= index);
         self.runs.range(after.saturating_sub(1)..)
@@ -78,7 +77,6 @@ impl Index {
         }
     }
 
-    /// Forgets everything.
     pub fn clear(&mut self) {
         self.runs.clear();
     }

@@ -1,12 +1,12 @@
-//! Records whose bytes reach their file later than their neighbours'.
+//! Deferred writes: records that are written by a sync ticket instead of by the append.
 //!
-//! Handing hundreds of megabytes to the operating system takes a good part of a second, and so does
-//! reading them for their checksum. A large record is therefore only given its place in the segment
-//! when it is appended, and stays in memory; whoever runs the next ticket writes it there. So is every
-//! record while the [disk is strained](crate::disk::Strain): copying a few bytes into the page cache
-//! can take half a second then. What is appended meanwhile goes behind it at once. Until it is whole it
-//! fails its checksum, and a crash ends the log before it; but what stands behind it has not been
-//! acknowledged by then, for tickets write first.
+//! Checksumming and writing hundreds of megabytes takes a large fraction of a second. The append of
+//! a large record therefore only reserves its space in the segment and keeps the record in memory,
+//! and the next ticket writes it. All records are deferred while the disk is [under
+//! pressure](crate::disk::IoPressure), when even a small write to the page cache can block for half
+//! a second. Later records may be written after the reserved space immediately. Until the deferred
+//! record is complete it fails its checksum, so after a crash the log ends before it. No later
+//! record has been acknowledged by then, because tickets write deferred records first.
 
 use std::io;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use super::segment::SegmentFile;
 use crate::disk::Strain;
 use crate::frame::{Place, Sum};
 
-/// Written at once, so that what was read for the checksum is still in the processor's cache.
+/// Size of one write, small enough that the checksummed bytes are still in the CPU cache.
 const PIECE_BYTES: usize = 256 * 1024;
 
-/// A record and where it belongs.
+/// A record and the space reserved for it.
 #[derive(Debug)]
 pub(crate) struct Late {
-    /// Where the log ends behind it, in the count of tickets.
+    /// The ticket position at the end of the record.
     pub end: u64,
     pub index: u64,
     pub file: Arc<SegmentFile>,
     pub place: Place,
-    /// All before the payload, but for the checksum.
+    /// The bytes before the payload, without the checksum.
     head: [u8; record::OVERHEAD_BYTES],
     payload: Bytes,
 }
@@ -48,7 +48,7 @@ impl Late {
         Late { end, index: record.index, file, place, head, payload }
     }
 
-    /// Writes it. The head comes last: without it, nothing else is valid.
+    /// Writes the record. The head is written last, so the record is invalid until it is complete.
     pub fn write(&self) -> io::Result<()> {
         self.write_pieces().map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", self.file.path.display()))
@@ -70,8 +70,8 @@ impl Late {
 }
 
 impl Log {
-    /// From which size on records are written later: all of them, while a write may have to wait for
-    /// the disk. Where nothing is said to be durable, syncs are others' affair, and rare.
+    /// The payload size from which writes are deferred: 0 while a write may block. In relaxed mode
+    /// syncs are rare and come from elsewhere, so a running sync counts as pressure too.
     pub(super) fn late_bytes(&self) -> usize {
         let bearable = if self.relaxed { Strain::None } else { Strain::Syncing };
         let is_strained = self.newest().file.file.strain() > bearable;

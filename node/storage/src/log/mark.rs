@@ -1,4 +1,5 @@
-//! How far the log is purged: `purged`, one file of two slots that take turns.
+//! The purge mark, which records how far the log is purged. The file `purged` has two slots that
+//! are written alternately.
 //!
 //! ```text
 //! slot 0 at byte 0, slot 1 at byte 4096
@@ -11,9 +12,9 @@
 //! 36     4   CRC32C of bytes 0..36
 //! ```
 //!
-//! The mark has a file of its own because it has to be durable before a segment's file is used
-//! again, and because syncing 40 bytes does not take as long as syncing the log. While one slot is
-//! written the other stays as it is, so that a torn write costs nothing that was durable.
+//! The mark has its own file because it must be durable before a segment is recycled, and syncing
+//! 40 bytes is faster than syncing the log. A write changes only one slot, so a torn write never
+//! destroys the previous mark.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,17 +30,18 @@ const MAGIC: [u8; 8] = *b"QUORPRG\n";
 const SLOT_BYTES: usize = 40;
 const SLOT_DISTANCE: u64 = 4096;
 
-/// What the log says about its beginning.
+/// The start of the log after a purge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Mark {
     /// Index and term of the last position that is purged.
     pub purged: (u64, u64),
-    /// The oldest segment that remains is relaxed, which its header may have no chance to say.
+    /// Whether the oldest remaining segment is relaxed. Its own header may not have reached the
+    /// disk.
     pub relaxed: bool,
 }
 
-/// The file, once there is one. Whoever holds the [`Marker`] is the only one to change what the log
-/// has purged, on whatever thread.
+/// Shared handle to the mark file, which is created on first use. The lock on its [`MarkWriter`]
+/// serializes purges across threads.
 #[derive(Clone, Debug)]
 pub(super) struct MarkFile(Arc<Mutex<Marker>>);
 
@@ -66,13 +68,13 @@ impl MarkFile {
         Ok((MarkFile(Arc::new(Mutex::new(marker))), newest))
     }
 
-    /// Waits until nobody else has it. `None` once the log is closed.
+    /// Locks the writer. Returns `None` once the log is closed.
     pub fn marker(&self) -> Option<MutexGuard<'_, Marker>> {
         let marker = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (!marker.is_closed).then_some(marker)
     }
 
-    /// From here on, the directory may be somebody else's.
+    /// Prevents further writes, so that the directory can be reopened.
     pub fn close(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_closed = true;
     }

@@ -1,8 +1,8 @@
-//! Making a purge durable, where nobody waits for the disk.
+//! Makes a purge durable, off the node thread.
 //!
-//! First the mark, then the names: a crash in between leaves segments that the mark voids, and the next
-//! start removes them. A crash before the mark leaves the log as it was, which is right as well, as long
-//! as nothing has been appended beyond a gap: see [`Purge::is_urgent`].
+//! The mark is written before the segments are renamed. A crash in between leaves segments that the
+//! mark covers, and the next start removes them. A crash before the mark leaves the log unchanged,
+//! which is also correct unless records were appended after a gap; see [`Purge::is_urgent`].
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,30 +12,30 @@ use super::mark::{Mark, MarkFile};
 use super::segment::{Segment, SegmentFile, Spare, spare_name};
 use crate::disk::Disk;
 
-/// What is left to do for a purge: see [`Log::begin_purge`](super::Log::begin_purge).
+/// The blocking part of a purge; see [`Log::begin_purge`](super::Log::begin_purge).
 #[derive(Debug)]
-#[must_use = "without it, the files stay and the next start knows nothing of the purge"]
+#[must_use = "the purge is not durable until it is run"]
 pub struct Purge {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) file: MarkFile,
     pub(super) mark: Mark,
     pub(super) segments: Vec<Segment>,
-    /// What had been written, if nothing of the log is left.
+    /// The log's ticket position, if the whole log is purged.
     pub(super) all_of: Option<u64>,
 }
 
-/// Files that hold nothing of use any more.
+/// The files of a completed purge.
 #[derive(Debug, Default)]
-#[must_use = "the log could use the files again"]
+#[must_use = "pass it to `Log::end_purge` to recycle the files"]
 pub struct Purged {
     pub(super) files: Vec<(Spare, Arc<SegmentFile>)>,
     pub(super) all_of: Option<u64>,
 }
 
 impl Purge {
-    /// Whether it has to be run before anything is appended: the next record may be none that follows
-    /// the last.
+    /// Whether the purge must run before the next append. That is the case if it empties the log,
+    /// because the next record may follow a gap.
     pub fn is_urgent(&self) -> bool {
         self.all_of.is_some()
     }
@@ -58,7 +58,7 @@ impl Purge {
             files.push((Spare { path, bytes }, segment.file));
         }
         if !files.is_empty() {
-            // Only then may a file be written over that was a part of the log.
+            // A former segment may be overwritten only after its rename is durable.
             disk.sync_dir(&dir).map_err(LogError::io("sync the directory", &dir))?;
         }
         Ok(Purged { files, all_of })

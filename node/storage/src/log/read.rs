@@ -1,4 +1,4 @@
-//! Reading records back: from the cache, and before it from the segments.
+//! Reads records from the cache, and older ones from the segments.
 
 use super::error::LogError;
 use super::record::{self, Record};
@@ -11,8 +11,7 @@ impl Log {
     /// as many as fit into `max_bytes` on disk, but at least one.
     ///
     /// # Errors
-    /// [`LogError::Io`], and [`LogError::Corrupt`] if a record that was good
-    /// when it was written is not what the segment returns.
+    /// [`LogError::Io`], or [`LogError::Corrupt`] if a record fails validation.
     pub fn read(
         &self,
         from: u64,
@@ -98,7 +97,7 @@ fn read_run(
     Ok(next)
 }
 
-/// What a read has gathered so far.
+/// The records collected by a read, and its remaining byte budget.
 struct Found {
     records: Vec<Record>,
     bytes_left: u64,
@@ -106,7 +105,7 @@ struct Found {
 }
 
 impl Found {
-    /// Whether the record still fitted.
+    /// Adds the record if it fits, and returns whether it did.
     fn take(&mut self, record: &Record) -> bool {
         let bytes = record.disk_bytes();
         self.full |= bytes > self.bytes_left && !self.records.is_empty();

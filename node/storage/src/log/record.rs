@@ -1,4 +1,4 @@
-//! Records as values and as bytes.
+//! Log records and their encoding.
 
 use bytes::Bytes;
 
@@ -13,18 +13,19 @@ pub(super) const OVERHEAD_BYTES: usize = frame::HEAD_BYTES + BODY_BYTES;
 /// The largest payload that the length field can express.
 pub(super) const PAYLOAD_BYTES_MAX: usize = u32::MAX as usize - BODY_BYTES;
 
-/// What the leader chose for an entry, once and for all replicas.
+/// The time, seed and engine version that the leader chose for an entry. All replicas apply the
+/// entry with them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     /// The leader's clock, milliseconds since 1970.
     pub now_ms: u64,
     /// Seed of every random choice in the entry.
     pub seed: u64,
-    /// The engine behaviour that the entry asks for.
+    /// The engine version whose behavior the entry requires.
     pub engine_version: u32,
 }
 
-/// What a record is to Raft.
+/// The type of a Raft entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordKind {
     /// A leader's no-op.
@@ -42,11 +43,10 @@ pub struct Record {
     pub index: u64,
     /// Term of the leader that made it.
     pub term: u64,
-    /// What it is to Raft.
     pub kind: RecordKind,
     /// Time and randomness of the entry.
     pub stamp: Stamp,
-    /// What it says, opaque here.
+    /// Opaque to this crate.
     pub payload: Bytes,
 }
 
@@ -88,7 +88,7 @@ impl Kind {
         }
     }
 
-    /// The kind of an entry, `None` for a mark.
+    /// Returns the entry kind, or `None` for a truncate record.
     pub fn entry(self) -> Option<RecordKind> {
         match self {
             Kind::Blank => Some(RecordKind::Blank),
@@ -109,7 +109,7 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// A mark: neither stamp nor payload.
+    /// The head of a control record, which has neither stamp nor payload.
     pub fn mark(kind: Kind, index: u64, term: u64) -> Head {
         Head { kind, term, index, stamp: Stamp::default() }
     }
@@ -120,7 +120,7 @@ impl Head {
         Head { kind: kind.into(), term, index, stamp }
     }
 
-    /// The entry with this head, `None` if it is a mark's.
+    /// Builds the entry with this head. Returns `None` for a truncate record.
     pub fn record(self, payload: &[u8]) -> Option<Record> {
         let Head { kind, term, index, stamp } = self;
         let payload = Bytes::copy_from_slice(payload);
@@ -128,8 +128,8 @@ impl Head {
     }
 }
 
-/// Appends the record's frame to `buffer`; it will stand at `place`, behind so many bytes that no
-/// finished sync covers. They may have been written with this call or before.
+/// Appends the record's frame to `buffer`. `position` is where it will be written, and `unsynced`
+/// is the number of bytes before it that no completed sync covers.
 pub(super) fn encode(
     buffer: &mut Vec<u8>,
     head: &Head,
@@ -143,7 +143,7 @@ pub(super) fn encode(
     frame::finish(buffer, start, place);
 }
 
-/// What stands before the payload of a record's frame, but for the checksum.
+/// Encodes the part of a frame before the payload, without the checksum.
 pub(super) fn encode_head(
     head: &Head,
     payload_bytes: usize,
@@ -164,8 +164,8 @@ pub(super) fn encode_head(
     bytes
 }
 
-/// Up to where its segment was on the disk for sure when a record was written whose body stands at
-/// `offset`, 0 if not even the header was.
+/// Returns the offset up to which the segment was known to be synced when the record at `offset`
+/// was written, or 0 if not even the header was.
 pub(super) fn synced_before(body: &[u8], offset: u64) -> u64 {
     let unsynced = body
         .get(37..41)
@@ -173,7 +173,7 @@ pub(super) fn synced_before(body: &[u8], offset: u64) -> u64 {
     if unsynced == u32::MAX { 0 } else { offset.saturating_sub(u64::from(unsynced)) }
 }
 
-/// The record in the body of a frame; the error says what is wrong with it.
+/// Decodes the body of a frame. The error describes the defect.
 pub(super) fn decode(body: &[u8]) -> Result<(Head, &[u8]), &'static str> {
     let (fixed, payload) =
         body.split_at_checked(BODY_BYTES).ok_or("it is too short for a record")?;
@@ -314,7 +314,7 @@ mod tests {
             b"*1\r\n$4\r\nPING\r\n",
         ];
         assert_eq!(bytes, fixed.concat());
-        // CRC32C of 16 zero bytes (life 0, offset 0), the length and the body,
+        // CRC32C of 16 zero bytes (sequence 0, offset 0), the length and the body,
         // computed by another program.
         assert_eq!(bytes[4..8], 0x0852_75b9u32.to_le_bytes());
         assert_eq!(

@@ -1,20 +1,19 @@
-//! Opening a log: what a crash can have left behind, and what it cannot.
+//! Crash recovery when a log is opened.
 //!
-//! 1. The purge mark says which segments are of no more use. They are not even read.
-//! 2. The newest segment may have been created but not written: one with a bad header is removed if
-//!    no record in it says that the header had been synced.
-//! 3. Headers are followed from the newest segment backwards. Older segments that this chain does
-//!    not reach are what a purge did not get to remove.
-//! 4. Records are replayed. In a segment with a successor they must reach at least the length that
-//!    the successor noted. Anything beyond is a truncation that was under way: if it is complete,
-//!    the later segments are what it did not get to remove; if not, it never happened and is cut
+//! 1. The purge mark determines which segments are obsolete. They are not read.
+//! 2. The newest segment may have been created but not written. If its header is invalid, it is
+//!    removed, unless one of its records proves that the header had been synced.
+//! 3. The header chain is followed backwards from the newest segment. Older segments that it does
+//!    not reach are leftovers of an interrupted purge.
+//! 4. The records are replayed. In a segment with a successor, they must reach at least the length
+//!    recorded in the successor's header. Anything beyond that is an interrupted truncation. If its
+//!    record is complete, the later segments are leftovers and are removed. Otherwise it is cut
 //!    off.
-//! 5. In the newest segment a torn end is cut off, and so is whatever an earlier life of its file
-//!    has left behind the end.
+//! 5. In the newest segment, a torn tail is cut off, as are stale bytes in a recycled file.
 //!
-//! Relaxed segments, those at the end of the log for which nobody waited, reach the disk in any
-//! order. What is torn in one of them was lost with the power: the log ends there, whatever
-//! segments follow.
+//! Relaxed segments at the end of the log were never synced and reach the disk in any order. A torn
+//! record in one of them was lost in a power failure, and the log ends there even if more segments
+//! follow.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +26,7 @@ use super::segment::{HEADER_BYTES, Header, Name, OTHER_VERSION, Segment, parse_n
 use crate::disk::{Disk, OpenMode, parent, write_again};
 use crate::frame::{self, Reader, Step};
 
-/// A log as it was found.
+/// The state of a log after recovery.
 #[derive(Debug)]
 pub(super) struct Found {
     pub segments: Vec<Segment>,
@@ -35,25 +34,24 @@ pub(super) struct Found {
     pub last: Option<(u64, u64)>,
     pub purged: Option<(u64, u64)>,
     pub mark: MarkFile,
-    /// The number of the next segment's life.
     pub life_next: u64,
-    /// There is a truncation that need not be durable.
+    /// Whether the log contains a truncation that may not be durable.
     pub truncated: bool,
     /// The newest segment ended with bytes that were not a complete record.
     pub was_torn: bool,
-    /// Up to where the newest segment was on the disk when its last record was written.
+    /// Offset up to which the newest segment was synced when its last record was written.
     synced: u64,
-    /// The index that the next record must have. Unknown before the first one: what stood before
-    /// it may be purged.
+    /// The index that the next record must have. `None` before the first record, whose predecessors
+    /// may be purged.
     follows: Option<u64>,
 }
 
 /// The files in the directory of a log.
 #[derive(Debug, Default)]
 pub(super) struct Files {
-    /// First index and life of the segments, in their order.
+    /// First index and sequence number of each segment, in log order.
     pub segments: Vec<(u64, u64)>,
-    /// Names of other files that the log made.
+    /// Names of the spare files.
     pub others: Vec<String>,
     life_max: u64,
 }
@@ -90,7 +88,7 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Found, LogErro
     Ok(found)
 }
 
-/// Lists the directory; refuses it if there is a file in it that this log did not make.
+/// Lists the directory. Fails if it contains a file that does not belong to a log.
 pub(super) fn survey(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Files, LogError> {
     let mut files = Files::default();
     for name in disk.list(dir).map_err(LogError::io("list the directory", dir))? {
@@ -128,8 +126,8 @@ pub(super) fn covered(segments: &[Segment], index: u64) -> usize {
     segments.partition_point(|it| it.first <= index.saturating_add(1)).saturating_sub(1)
 }
 
-/// Removes all segments from `keep` on, newest first, each for good before the
-/// next: whatever a crash leaves is then the log without some of its end.
+/// Removes the segments from `keep` on, newest first and each durably, so that a crash leaves a
+/// prefix of the log.
 pub(super) fn remove_newest(segments: &mut Vec<Segment>, keep: usize) -> Result<(), LogError> {
     while segments.len() > keep {
         let newest = segments.pop().expect("there are more than are kept");
@@ -140,8 +138,8 @@ pub(super) fn remove_newest(segments: &mut Vec<Segment>, keep: usize) -> Result<
     Ok(())
 }
 
-/// Removes purged segments, the oldest first, and spare files. Files are not used again that were
-/// found: what they hold may be of a life whose number nobody knows any more.
+/// Removes purged segments, oldest first, and spare files. Files found at startup are not recycled,
+/// because they may hold records with a sequence number that is no longer known.
 fn remove_rest(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -159,8 +157,8 @@ fn remove_rest(
     Ok(())
 }
 
-/// Reads the headers, and removes segments from the end on that never got one. `relaxed` is the
-/// first, or none.
+/// Reads the headers, and removes trailing segments whose header never reached the disk. `relaxed`
+/// tells whether the purge mark records the first segment as relaxed.
 fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header>, LogError> {
     let mut headers = Vec::new();
     let mut bad = None;
@@ -190,7 +188,7 @@ fn read_headers(segments: &mut Vec<Segment>, relaxed: bool) -> Result<Vec<Header
     Ok(headers)
 }
 
-/// How many of the oldest segments the newest does not descend from.
+/// Counts the oldest segments that the header chain does not reach from the newest.
 fn unchained(headers: &[Header]) -> usize {
     let linked = |pair: &[Header]| pair[1].previous.is_some_and(|it| it.0 == pair[0].life);
     headers.windows(2).rposition(|pair| !linked(pair)).map_or(0, |at| at + 1)
@@ -236,8 +234,8 @@ impl Found {
         Ok(())
     }
 
-    /// Replays one segment and cuts what is torn. True if nothing that comes after it counts,
-    /// because a truncation voids it or a part of this one was lost with the power.
+    /// Replays one segment and cuts off a torn tail. Returns true if all later segments must be
+    /// discarded, because of a truncation or because part of this one was lost in a power failure.
     fn replay_segment(
         &mut self,
         segment: &mut Segment,
@@ -284,14 +282,14 @@ impl Found {
     }
 }
 
-/// What is known of a segment before it is read.
+/// What the headers say about a segment before it is read.
 #[derive(Clone, Copy, Debug)]
 struct Expected {
     /// Its length according to its successor, if it has one.
     noted: Option<u64>,
     /// It and all later segments are relaxed.
     relaxed: bool,
-    /// There is something behind its end that is not its own.
+    /// The file is recycled, so stale bytes may follow its records.
     recycled: bool,
 }
 
@@ -301,14 +299,14 @@ fn cut(segment: &mut Segment, len: u64, recycled: bool) -> Result<(), LogError> 
         return Ok(());
     }
     if !recycled {
-        tracing::warn!(segment = %segment.path().display(), offset = len, surplus, "cutting the torn end");
+        tracing::warn!(segment = %segment.path().display(), offset = len, bytes = surplus, "cutting the torn end");
     }
     segment.cut(len)?;
     segment.file.sync().map_err(LogError::io("sync the segment", segment.path()))
 }
 
-/// Whether a valid record stands somewhere behind byte `bad` that was written when that byte was on
-/// the disk for sure: then what stands there was not torn, it is damaged.
+/// Whether a valid record after offset `bad` proves that this offset had been synced. If so,
+/// invalid bytes there are corruption rather than a torn write.
 pub(super) fn vouched_for(segment: &Segment, bad: u64, next_index: u64) -> Result<bool, LogError> {
     let index_max = next_index.max(segment.first).saturating_add(segment.len);
     let plausible = |offset: u64, body: &[u8]| {
@@ -320,8 +318,8 @@ pub(super) fn vouched_for(segment: &Segment, bad: u64, next_index: u64) -> Resul
         .map_err(LogError::io("read the segment", segment.path()))
 }
 
-/// A segment without records takes the record after the last one, and names order the segments: if
-/// its name says otherwise, what stood before it was lost.
+/// Removes an empty newest segment whose name does not match the next index, which happens when the
+/// records before it were lost. It would receive the next record and break the order of names.
 fn drop_empty_newest(found: &mut Found) -> Result<(), LogError> {
     let next_index = found.last.map_or(0, |(last, _)| last + 1);
     let misplaced =

@@ -1,8 +1,8 @@
-//! One file of the log: its name, its header, its handle.
+//! Segment files: their names, headers and handles.
 //!
-//! A file may have had an earlier life as another segment. What it holds behind its end is of that
-//! life, and valid in no other: a record's checksum covers the number of the life it was written
-//! in, and numbers are never used again while a file exists that may hold records of them.
+//! A file may be recycled from an earlier segment and still hold that segment's records after its
+//! own end. Those are never valid, because a record's checksum covers its segment's sequence
+//! number, and a number is not reused while a file may hold records with it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::disk::{Disk, DiskFile, OpenMode, parent};
 /// Bytes of a segment's header.
 pub(super) const HEADER_BYTES: usize = 52;
 
-/// What is wrong with a header that another version of this program wrote.
+/// The error for a header with another format version.
 pub(super) const OTHER_VERSION: &str = "its format belongs to another version of this program";
 
 const MAGIC: [u8; 8] = *b"QUORAOF\n";
@@ -25,13 +25,13 @@ const NO_PREVIOUS: u64 = u64::MAX;
 const RELAXED: u32 = 1;
 const RECYCLED: u32 = 2;
 
-/// The file and what is needed to make it durable.
+/// An open segment file and the state needed to sync it.
 #[derive(Debug)]
 pub(crate) struct SegmentFile {
     pub disk: Arc<dyn Disk>,
     pub path: PathBuf,
     pub file: Box<dyn DiskFile>,
-    /// Whether the name is on disk as well.
+    /// Whether the directory entry is durable.
     named: AtomicBool,
 }
 
@@ -47,7 +47,7 @@ impl SegmentFile {
     }
 }
 
-/// A file that was a segment, waits to become one again, and holds nothing of use.
+/// A purged segment file that is available for recycling.
 #[derive(Debug)]
 pub(super) struct Spare {
     pub path: PathBuf,
@@ -55,14 +55,13 @@ pub(super) struct Spare {
     pub bytes: u64,
 }
 
-/// A segment as the log knows it.
 #[derive(Debug)]
 pub(super) struct Segment {
-    /// The first index it was made for.
+    /// The index that the segment was created for.
     pub first: u64,
-    /// The number of this life of its file, unique among all files of the log.
+    /// Unique among all files of the log. A recycled file gets a new one.
     pub life: u64,
-    /// Nobody waited for the disk before the next segment was begun.
+    /// Whether the segment is not synced before the next one is started.
     pub relaxed: bool,
     /// Its valid length, where the next record goes.
     pub len: u64,
@@ -81,8 +80,7 @@ impl Segment {
         &self.file.path
     }
 
-    /// Makes a file, out of `spare` if there is one, and writes its header; nothing is durable
-    /// yet.
+    /// Creates the file, or recycles `spare`, and writes the header. Nothing is synced.
     pub fn create(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -107,7 +105,7 @@ impl Segment {
         Ok(Segment { first, life, relaxed, len: HEADER_BYTES as u64, base, file: Arc::new(file) })
     }
 
-    /// Opens a file that exists; its header is the caller's business.
+    /// Opens an existing file without reading its header.
     pub fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -121,7 +119,7 @@ impl Segment {
         Ok(Segment { first, life, relaxed: false, len, base: 0, file: Arc::new(file) })
     }
 
-    /// Reads and checks the header; the inner error says what is wrong with it.
+    /// Reads and validates the header. The inner error describes the defect.
     pub fn header(&self) -> Result<Result<Header, &'static str>, LogError> {
         if self.len < HEADER_BYTES as u64 {
             return Ok(Err("its header is cut short"));
@@ -157,17 +155,17 @@ impl Segment {
     }
 }
 
-/// What a segment says about itself and the one before it.
+/// The header of a segment, which links it to its predecessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub first: u64,
     pub life: u64,
-    /// Life and final length of the segment before it; life 0, which no segment has, if all before
-    /// it was purged.
+    /// Sequence number and final length of the previous segment. The number is 0, which no segment
+    /// has, if all earlier segments were purged.
     pub previous: Option<(u64, u64)>,
     /// As [`Segment::relaxed`].
     pub relaxed: bool,
-    /// The file had an earlier life, of which there are bytes behind the segment's end.
+    /// Whether the file is recycled and may have stale bytes after the segment's end.
     pub recycled: bool,
 }
 
@@ -216,7 +214,7 @@ pub(super) fn spare_name(first: u64, life: u64) -> String {
     format!("{first:020}-{life:010}.spare")
 }
 
-/// What the name of a file in the directory of a log says about it.
+/// A parsed file name in a log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Segment {
@@ -226,11 +224,11 @@ pub(super) enum Name {
     Spare {
         life: u64,
     },
-    /// The form of names before segments had lives.
+    /// A segment name of format 1, without a sequence number.
     Old,
 }
 
-/// Reads a file name; `None` if no log makes such files.
+/// Parses a file name. Returns `None` if it does not belong to a log.
 pub(super) fn parse_name(file_name: &str) -> Option<Name> {
     let (stem, extension) = file_name.rsplit_once('.')?;
     if extension == "aof" && stem.len() == 20 && stem.bytes().all(|it| it.is_ascii_digit()) {

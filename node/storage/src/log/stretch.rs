@@ -1,15 +1,16 @@
-//! Pieces of the log that are to be kept elsewhere.
+//! Selects ranges of the log for archiving.
 
 use super::Log;
 
-/// Consecutive entries, and which of the records that bear their indexes are theirs.
+/// A range of consecutive entries, with the terms that distinguish them from truncated records with
+/// the same indexes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stretch {
-    /// Index of the first.
+    /// Index of the first entry.
     pub first: u64,
-    /// Index of the last.
+    /// Index of the last entry.
     pub last: u64,
-    /// Terms, each with the first index that has it. A record of another term was voided.
+    /// `(first index, term)` pairs. A record with a different term was truncated.
     pub terms: Vec<(u64, u64)>,
 }
 
@@ -22,8 +23,8 @@ impl Stretch {
 }
 
 impl Log {
-    /// The entries from `from` on that exist, up to `upto`, of which there must be no other version;
-    /// about `bytes` of them at most, or one.
+    /// Returns the available entries in `from..=upto`, which must be committed, limited to about
+    /// `bytes` but at least one entry.
     pub fn stretch(&self, from: u64, upto: u64, bytes: u64) -> Option<Stretch> {
         let first = from.max(self.first_index()?);
         let last = upto.min(self.last?.0).min(self.sync.written_below().saturating_sub(1));

@@ -1,5 +1,5 @@
-//! A log read from outside, while a node may be writing it: nothing is changed, nothing is locked.
-//! An [archive](super::archive) is read by the same way.
+//! Reads a log or an [archive](super::archive) without locking or modifying it, even while a node
+//! is writing it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,46 +14,45 @@ use super::segment::{HEADER_BYTES, Header, Name, OTHER_VERSION, Segment, parse_n
 use crate::disk::{Disk, OpenMode};
 use crate::frame::{Reader, Step};
 
-/// What stands in a log.
+/// A record in a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogItem {
     /// An entry.
     Record(Record),
-    /// The entries from this index on are void.
+    /// The entries from this index on were truncated.
     Truncated {
-        /// The first of them.
         from: u64,
     },
 }
 
-/// Reads the segments in a directory, and later what has been added since.
+/// Reads the segments in a directory incrementally, like `tail -f`.
 #[derive(Debug)]
 pub struct LogTail {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// Segments that end before this index need not be read.
     from: u64,
-    /// The life of the segment that was read last, and where its next record goes.
+    /// Sequence number of the last segment read, and the offset of its next record.
     at: Option<(u64, u64)>,
 }
 
 impl LogTail {
-    /// Of the log in `dir`.
+    /// Reads the log in `dir` from its start.
     pub fn new(disk: Arc<dyn Disk>, dir: &Path) -> LogTail {
         LogTail::starting_at(disk, dir, 0)
     }
 
-    /// The same, without most of what stands before an index.
+    /// Starts at the segment that holds index `from`.
     pub fn starting_at(disk: Arc<dyn Disk>, dir: &Path, from: u64) -> LogTail {
         LogTail { disk, dir: dir.to_owned(), from, at: None }
     }
 
-    /// Hands everything over that was not there the last time. Segments that were purged meanwhile
-    /// are passed over.
+    /// Visits all items added since the previous call. Segments that were purged in the meantime
+    /// are skipped.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] and [`LogError::Segment`] for what a node would refuse to start with;
-    /// [`LogError::Foreign`], [`LogError::Io`].
+    /// [`LogError::Corrupt`] or [`LogError::Segment`] for corruption that would keep a node from
+    /// starting, [`LogError::Foreign`], or [`LogError::Io`].
     pub fn read(&mut self, mut visit: impl FnMut(LogItem)) -> Result<(), LogError> {
         self.read_while(|item| {
             visit(item);
@@ -61,7 +60,7 @@ impl LogTail {
         })
     }
 
-    /// The same, until `visit` has had enough.
+    /// Like [`LogTail::read`], but stops when `visit` returns false.
     ///
     /// # Errors
     /// As [`LogTail::read`].
@@ -100,7 +99,7 @@ impl LogTail {
         Ok(())
     }
 
-    /// First index and life of the segments that are to be read, in their order.
+    /// First index and sequence number of the segments to read, in log order.
     fn names(&self) -> Result<Vec<(u64, u64)>, LogError> {
         let mut names = Vec::new();
         for name in
@@ -124,7 +123,7 @@ impl LogTail {
     }
 }
 
-/// None if it has been purged since the directory was listed.
+/// Opens a segment. Returns `None` if it has been purged since the directory was listed.
 fn open(disk: &Arc<dyn Disk>, dir: &Path, name: (u64, u64)) -> Result<Option<Segment>, LogError> {
     match Segment::open(disk, dir, name, OpenMode::Read) {
         Ok(segment) => Ok(Some(segment)),
@@ -133,17 +132,16 @@ fn open(disk: &Arc<dyn Disk>, dir: &Path, name: (u64, u64)) -> Result<Option<Seg
     }
 }
 
-/// Why nothing more was read from a segment.
+/// Why reading a segment stopped.
 enum Reason {
-    /// Whoever reads has had enough.
+    /// The visitor returned false.
     Enough,
-    /// It ends there.
     Over,
-    /// What comes is no record.
+    /// The next bytes are not a valid record.
     Bad(&'static str),
 }
 
-/// Reads up to the first thing that is no record; returns where that is.
+/// Visits records from offset `begin`. Returns the offset at which it stopped, and why.
 fn read_segment(
     segment: &Segment,
     begin: u64,
@@ -158,7 +156,7 @@ fn read_segment(
                     LogItem::Truncated { from: head.index }
                 }
                 Ok((head, payload)) => {
-                    LogItem::Record(head.record(payload).expect("only a truncation is no entry"))
+                    LogItem::Record(head.record(payload).expect("every record but a truncation is an entry"))
                 }
                 Err(detail) => return Ok((offset, Reason::Bad(detail))),
             },
@@ -171,8 +169,8 @@ fn read_segment(
     }
 }
 
-/// Whether the records of a segment may end at `end`: where the next segment says, or, in the newest,
-/// where nothing behind it says that it was on the disk already.
+/// Whether a segment's records may end at `end`: at the length that the next header records or, in
+/// the newest segment, where no later record proves that more had been synced.
 fn may_end(segment: &Segment, end: u64, next: Option<Header>) -> Result<bool, LogError> {
     match next.map(|next| next.previous) {
         Some(Some((life, len))) if life == segment.life => Ok(end >= len),

@@ -9,13 +9,11 @@
 //!  5     ..  key, then for a put the value
 //! ```
 //!
-//! The live pairs are held in memory. When most of a file that is worth the
-//! trouble is dead, the live pairs are written to a new file, which replaces it
-//! by renaming; see [`compact`].
+//! The live pairs are held in memory. When the file is large and mostly garbage, they are written
+//! to a new file that replaces it; see [`compact`].
 //!
-//! Nobody who changes or reads a pair waits for the disk: a change is a write
-//! to the page cache, and only [`Meta::flush`] waits for a sync, without
-//! keeping anybody else.
+//! Reads and writes do not wait for the disk: a change is a write to the page cache. Only
+//! [`Meta::flush`] waits for a sync, and it does not block other callers.
 
 mod compact;
 
@@ -38,13 +36,12 @@ const DELETE: u8 = 2;
 /// The file in the directory of the metadata.
 pub(super) const FILE_NAME: &str = "meta.log";
 
-/// Who rewrites the file when most of it is dead.
+/// Where the metadata file is compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compaction {
-    /// Whoever made the last change, at once: under simulation, which has no
-    /// other thread.
+    /// On the thread that made the last change. For the single-threaded simulation.
     Inline,
-    /// A thread of its own, so that nobody waits for it.
+    /// On a background thread.
     Thread,
 }
 
@@ -58,8 +55,8 @@ struct Inner {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     state: Mutex<State>,
-    /// Held while syncing. The kernel reports a failed sync once, so a second
-    /// one beside it would be told that all is well.
+    /// Held while syncing. The kernel reports a failed sync only once, so a concurrent sync could
+    /// falsely succeed.
     syncing: Mutex<()>,
 }
 
@@ -72,14 +69,14 @@ struct State {
     /// How many changes were made, and how many of them are durable.
     changed: u64,
     synced: u64,
-    /// From this length on a new file may be worth the trouble.
+    /// Minimum file length for a compaction.
     compact_from: u64,
-    /// While a new file is being written: the changes that it does not have yet.
+    /// During a compaction, the changes that the new file does not have yet.
     missed: Option<Vec<Change>>,
     failure: Option<String>,
 }
 
-/// What a frame says.
+/// A put or a delete.
 struct Change {
     op: u8,
     key: Vec<u8>,
@@ -93,8 +90,8 @@ impl fmt::Debug for DiskMeta {
 }
 
 impl DiskMeta {
-    /// Opens the file in the directory `dir`, creating both if needed. A torn
-    /// tail is cut; all that is there is durable on return.
+    /// Opens the file in the directory `dir`, creating both if needed, and truncates a torn tail.
+    /// The contents are durable on return.
     ///
     /// # Errors
     /// [`MetaError::Corrupt`] or [`MetaError::Io`].
@@ -102,7 +99,7 @@ impl DiskMeta {
         DiskMeta::open_with(disk, dir, Compaction::Inline)
     }
 
-    /// [`DiskMeta::open`], with a say in who rewrites the file.
+    /// Like [`DiskMeta::open`], with a choice of where compaction runs.
     ///
     /// # Errors
     /// As [`DiskMeta::open`].
@@ -252,7 +249,7 @@ fn open_state(disk: &dyn Disk, path: &Path) -> io::Result<Result<State, MetaErro
     Ok(Ok(state))
 }
 
-/// Reads all frames and cuts a torn tail; the inner error is damage.
+/// Replays all frames and truncates a torn tail. The inner error describes corruption.
 fn replay(state: &mut State) -> io::Result<Result<(), String>> {
     let mut magic = [0; MAGIC.len()];
     if state.len < MAGIC.len() as u64 {
@@ -268,7 +265,7 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
         match reader.next()? {
             Step::Frame { offset, body } => match decode(body) {
                 Some((op, key, value)) => changes.push((op, key.to_vec(), value.to_vec())),
-                None => return Ok(Err(format!("the record at byte {offset} makes no sense"))),
+                None => return Ok(Err(format!("the record at byte {offset} is invalid"))),
             },
             Step::End => break,
             Step::Bad(detail) => {
@@ -294,7 +291,7 @@ fn replay(state: &mut State) -> io::Result<Result<(), String>> {
     Ok(Ok(()))
 }
 
-/// A whole file that holds these pairs.
+/// Encodes a complete file that holds these pairs.
 pub(super) fn compacted(pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     for (key, value) in pairs {

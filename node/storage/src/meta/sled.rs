@@ -9,10 +9,8 @@ use super::{MetaError, MetaPairs};
 /// sled's default is a gigabyte.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// All pairs of the database in the directory `dir`, in ascending order of the
-/// key. sled repairs and cleans while it opens, so it is given a copy, in the
-/// directory `copy`, which is gone on return: whatever comes of it, the
-/// database is what it was.
+/// Reads all pairs of the database in `dir`, in ascending key order. sled modifies a database when
+/// it opens it, so this works on a temporary copy in the directory `copy`.
 ///
 /// # Errors
 /// [`MetaError::Corrupt`] or [`MetaError::Io`].

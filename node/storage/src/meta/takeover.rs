@@ -1,17 +1,15 @@
-//! Opens the metadata of a data directory, and takes over what earlier builds
-//! kept in a sled database.
+//! Opens the metadata of a data directory, and converts the sled database of earlier builds.
 //!
 //! ```text
-//! meta/db, conf, snap.*, blobs/   the database counts; it is only read, from a copy
-//! meta/takeover/                  that copy; of no worth after a crash
-//! meta/meta.log                   from the moment that it has this name it counts alone
+//! meta/db, conf, snap.*, blobs/   the sled database; only a copy of it is opened
+//! meta/takeover/                  that copy; discarded after a crash
+//! meta/meta.log                   authoritative as soon as it exists
 //! ```
 //!
-//! The file gets its name when it is whole and synced, and the database goes
-//! only then, its `db` last, so that a start after a crash at any point knows
-//! where to go on. `conf` stays, with a text that such an earlier build refuses:
-//! it would begin a new database beside the file otherwise, and a node that
-//! forgets its vote can cost acknowledged writes.
+//! `meta.log` is renamed into place once it is complete and synced. The database is removed only
+//! then, with `db` last, so a start after a crash at any point can resume. `conf` is replaced by a
+//! text that earlier builds reject. They would otherwise create an empty database and forget their
+//! vote, which can lose acknowledged writes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,17 +26,15 @@ const DATABASE: &str = "db";
 const CONFIGURATION: &str = "conf";
 const COPY: &str = "takeover";
 
-/// What is left in the place of sled's configuration.
+/// Replaces sled's configuration file.
 const NOTICE: &[u8] = b"The metadata of this node is in meta.log. A build that looks for it in a \
 sled database is too old for this directory.\n";
 
-/// Opens the metadata in `<dir>/meta/`, after taking it over from a database if
-/// that is what is there.
+/// Opens the metadata in `<dir>/meta/`, converting a sled database first if there is one.
 ///
 /// # Errors
-/// [`MetaError::Missing`] if a node has been at work in the directory and its
-/// metadata is gone, and whatever [`DiskMeta::open`] returns. Nothing is
-/// deleted or changed then.
+/// [`MetaError::Missing`] if the directory has a node's data but no metadata, and the errors of
+/// [`DiskMeta::open`]. Nothing is deleted in that case.
 pub fn open_meta(
     disk: &Arc<dyn Disk>,
     data: &DataDir,
@@ -54,8 +50,8 @@ fn read_contained(dir: &Path, copy: &Path) -> Result<MetaPairs, MetaError> {
         .unwrap_or_else(|died| Err(MetaError::Corrupt { path, detail: died.to_string() }))
 }
 
-/// [`open_meta`] with whoever knows how to read a database: its directory, and
-/// where to put a copy.
+/// [`open_meta`] with a custom database reader, which gets the database's directory and a path for
+/// a copy.
 fn open(
     disk: &Arc<dyn Disk>,
     data: &DataDir,
@@ -70,7 +66,7 @@ fn open(
             take_over(disk.as_ref(), &dir, |dir, copy| {
                 let pairs = read(dir, copy)?;
                 if pairs.is_empty() && exists(data.aof())? {
-                    // sled takes a file that has lost its end for one that was never written.
+                    // sled treats a truncated file as an empty database.
                     let detail = "it holds nothing, although there is a log".to_owned();
                     return Err(MetaError::Corrupt { path: dir.join(DATABASE), detail });
                 }
@@ -83,7 +79,7 @@ fn open(
     let meta = DiskMeta::open_with(Arc::clone(disk), &dir, compaction)?;
     if has_database {
         retire(disk.as_ref(), &dir).map_err(io_error("remove the old database in", &dir))?;
-        tracing::info!("{}: the old database is gone", dir.display());
+        tracing::info!(dir = %dir.display(), "removed the legacy sled database");
     }
     Ok(meta)
 }
@@ -98,11 +94,11 @@ fn take_over(
     let path = dir.join(FILE_NAME);
     let bytes = compacted(&pairs.into_iter().collect());
     replace_file(disk, &path, &bytes).map_err(io_error("write the file", &path))?;
-    tracing::info!("{}: took over {count} records from a sled database", path.display());
+    tracing::info!(path = %path.display(), records = count, "converted the legacy sled database");
     Ok(())
 }
 
-/// Removes the database, in an order in which a crash leaves no doubt.
+/// Removes the database, in an order that is safe at any crash point.
 fn retire(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     replace_file(disk, &dir.join(CONFIGURATION), NOTICE)?;
     for name in disk.list(dir)? {

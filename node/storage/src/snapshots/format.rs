@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file; drawn in the parent module.
+//! Encodes and decodes the snapshot header. The parent module documents the layout.
 
 use std::io;
 
@@ -11,15 +11,16 @@ use crate::disk::DiskFile;
 /// The checksum at the end.
 pub(super) const CHECKSUM_BYTES: u64 = 8;
 
-/// What RDB files are checked with, sixteen bytes at a time.
+/// The RDB checksum, computed sixteen bytes at a time.
 pub(super) static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// The file's own beginning and that of the field which is ours, up to the length of its value.
+/// The RDB magic and the start of the `quoris-snapshot` auxiliary field, up to the length of its
+/// value.
 const START: &[u8; 27] = b"REDIS0010\xfa\x0fquoris-snapshot\x80";
 const VERSION: u32 = 1;
 const FIXED_BYTES: usize = 20;
 
-/// No group name or membership comes near this; a length beyond is damage.
+/// Upper bound of the auxiliary field. A larger length indicates corruption.
 const FIELD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(super) fn encode_header(meta: &SnapshotMeta) -> Vec<u8> {
@@ -38,16 +39,15 @@ pub(super) fn encode_header(meta: &SnapshotMeta) -> Vec<u8> {
     header
 }
 
-/// What [`look_into`] learns about a file.
+/// The result of [`read_header`].
 pub(super) struct Layout {
     pub meta: SnapshotMeta,
-    /// Where the state begins.
     pub state_at: u64,
     /// Length of the whole file.
     pub len: u64,
 }
 
-/// Reads the beginning of a file; the inner error says what is wrong with it.
+/// Reads the header of a file. The inner error describes the defect.
 pub(super) fn look_into(file: &dyn DiskFile) -> io::Result<Result<Layout, &'static str>> {
     let len = file.len()?;
     let mut start = [0; START.len() + 4];
@@ -69,11 +69,11 @@ pub(super) fn look_into(file: &dyn DiskFile) -> io::Result<Result<Layout, &'stat
     if field.get(..4) != Some(&VERSION.to_le_bytes()) {
         return Ok(Err("its format belongs to another version of this program"));
     }
-    let meta = decode_meta(&field).ok_or("its header makes no sense");
+    let meta = decode_meta(&field).ok_or("its header is invalid");
     Ok(meta.map(|meta| Layout { meta, state_at: field_at + field_len as u64, len }))
 }
 
-/// What stands in the field, from the version on.
+/// Decodes the value of the auxiliary field, starting at the version.
 pub(super) fn decode_meta(field: &[u8]) -> Option<SnapshotMeta> {
     let (fixed, rest) = field.split_at_checked(FIXED_BYTES)?;
     let (group, rest) = take_part(rest)?;

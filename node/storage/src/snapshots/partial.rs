@@ -1,4 +1,4 @@
-//! A snapshot on its way from a peer.
+//! Receives a snapshot file from a peer.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use super::writer::append;
 use super::{SnapshotError, SnapshotFile, Snapshots, io_error};
 use crate::disk::{DiskFile, OpenMode};
 
-/// The beginning of a snapshot file. A connection that breaks costs nothing:
-/// the sender goes on at [`PartialSnapshot::received`].
+/// A partially received snapshot file. After a broken connection, the sender resumes at
+/// [`PartialSnapshot::received`].
 pub struct PartialSnapshot {
     snapshots: Snapshots,
     path: PathBuf,
     file: Box<dyn DiskFile>,
     received: u64,
-    /// Of all but the last bytes, which may be the checksum itself.
+    /// Checksum of all but the last eight bytes received, which may be the stored checksum.
     digest: Digest<'static, u64, Table<16>>,
     last: Vec<u8>,
 }
@@ -34,7 +34,7 @@ impl PartialSnapshot {
         Ok(PartialSnapshot { snapshots, path, file, received: 0, digest, last })
     }
 
-    /// Bytes that are there; the offset of the next chunk.
+    /// Bytes received so far, which is the offset of the next chunk.
     pub fn received(&self) -> u64 {
         self.received
     }
@@ -42,14 +42,14 @@ impl PartialSnapshot {
     /// Writes a chunk of the file.
     ///
     /// # Errors
-    /// [`SnapshotError::Gap`] if it is not the next one; [`SnapshotError::Io`], after which the
-    /// transfer begins anew.
+    /// [`SnapshotError::Gap`] if it is not the next chunk. [`SnapshotError::Io`], after which the
+    /// transfer must restart at offset 0.
     pub fn write(&mut self, offset: u64, chunk: &[u8]) -> Result<(), SnapshotError> {
         if offset != self.received {
             let (path, expected) = (self.path.clone(), self.received);
             return Err(SnapshotError::Gap { path, offset, expected });
         }
-        // After a sync that has failed, nobody knows what has become of the bytes before.
+        // After a failed sync, the bytes written earlier cannot be trusted either.
         let written = append(&*self.file, chunk, offset).inspect_err(|_| {
             (self.received, self.digest, self.last) = (0, CRC64.digest(), Vec::new());
         });
@@ -73,12 +73,12 @@ impl PartialSnapshot {
         self.last.drain(..surplus);
     }
 
-    /// Checks the whole file against its own checksum and against the one that the sender has
-    /// announced, and makes it one of the snapshots, durable on return.
+    /// Verifies the file against its stored checksum and the one that the sender announced, and
+    /// durably installs it as a snapshot.
     ///
     /// # Errors
-    /// [`SnapshotError::Corrupt`], [`SnapshotError::Foreign`] or
-    /// [`SnapshotError::Io`]; the transfer has to begin anew then.
+    /// [`SnapshotError::Corrupt`], [`SnapshotError::Foreign`] or [`SnapshotError::Io`]. The
+    /// transfer must then be restarted.
     pub fn finish(self, announced: u64) -> Result<SnapshotFile, SnapshotError> {
         let PartialSnapshot { snapshots, path, file, digest, last, .. } = self;
         let found = <[u8; 8]>::try_from(&last[..]).map_or(0, u64::from_le_bytes);
@@ -92,7 +92,7 @@ impl PartialSnapshot {
         Err(SnapshotError::Corrupt { path, detail: detail.to_owned() })
     }
 
-    /// Gives up and removes the file.
+    /// Cancels the transfer and removes the file.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].

@@ -1,4 +1,4 @@
-//! Snapshots of builds before the files were RDB files.
+//! Converts snapshots from builds that did not use the RDB format.
 //!
 //! ```text
 //! offset size
@@ -14,7 +14,7 @@
 //!        4   CRC32C of all bytes before this field
 //! ```
 //!
-//! Each is written anew in today's form when the directory is opened, and removed once that is done.
+//! Such a file is rewritten in the current format when the directory is opened, and then removed.
 
 use std::path::Path;
 
@@ -25,11 +25,11 @@ use crate::disk::{DiskFile, OpenMode};
 const MAGIC: &[u8; 8] = b"QUORSNP\n";
 const FIXED_BYTES: u64 = 16;
 const TRAILER_BYTES: u64 = 12;
-/// What the payload has in front of the state, and behind it.
+/// Bytes of the payload before and after the state.
 const AROUND: (u64, u64) = (9, 8);
 
 impl Snapshots {
-    /// Takes a file of an earlier build over.
+    /// Converts one legacy snapshot file.
     ///
     /// # Errors
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Io`]; the file is left as it was.
@@ -39,8 +39,8 @@ impl Snapshots {
         let file = file.map_err(io_error("open the snapshot", &path))?;
         let (header, state) = look_into(&*file, &path)?;
         let meta = decode_meta(&header[FIXED_BYTES as usize - 4..]);
-        let meta = meta.ok_or_else(|| corrupt(&path, "its header makes no sense"))?;
-        tracing::info!(file = %path.display(), "writing a snapshot of an earlier build anew");
+        let meta = meta.ok_or_else(|| corrupt(&path, "its header is invalid"))?;
+        tracing::info!(file = %path.display(), "converting a legacy snapshot");
         let mut writer = self.begin(&meta)?;
         read(&*file, &path, state, |piece| writer.write(piece))?;
         writer.finish()?;
@@ -48,7 +48,7 @@ impl Snapshots {
     }
 }
 
-/// The header, and where the state begins and ends.
+/// Verifies the file. Returns its header and the byte range of the state.
 fn look_into(file: &dyn DiskFile, path: &Path) -> Result<(Vec<u8>, (u64, u64)), SnapshotError> {
     let reading = || io_error("read the snapshot", path);
     let len = file.len().map_err(reading())?;

@@ -1,4 +1,4 @@
-//! A snapshot that is being written.
+//! Writes a snapshot file incrementally.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,13 @@ use super::format::{self, CRC64};
 use super::{SnapshotError, SnapshotFile, SnapshotMeta, Snapshots, io_error};
 use crate::disk::{DiskFile, OpenMode};
 
-/// Synced whenever so much more has been written: one sync at the end would keep the disk, and who
-/// else writes there, for as long as the file is large.
+/// The file is synced each time it has grown by this much. A single sync at the end would stall
+/// other writers on the disk for a time proportional to the file size.
 const SYNCED_BYTES: u64 = 32 << 20;
 
-/// Takes the state in pieces. Dropped before [`SnapshotWriter::finish`], it leaves a temporary file
-/// that the next start removes. After an error there is none: the disk may be full, and the log
-/// needs the room.
+/// Writes a snapshot in chunks. If it is dropped before [`SnapshotWriter::finish`], the next start
+/// removes the temporary file. After an error the file is removed immediately, because the disk may
+/// be full and the log needs the space.
 pub struct SnapshotWriter {
     snapshots: Snapshots,
     path: PathBuf,
@@ -38,7 +38,7 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Appends some of the state.
+    /// Appends a chunk of the state.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -57,7 +57,7 @@ impl SnapshotWriter {
         self.len
     }
 
-    /// Makes it one of the snapshots, durable on return.
+    /// Appends the checksum and durably installs the file as a snapshot.
     ///
     /// # Errors
     /// [`SnapshotError::Io`]; nothing with a final name is left then.
@@ -69,7 +69,7 @@ impl SnapshotWriter {
         installed.inspect_err(|_| discard(&snapshots, &path))
     }
 
-    /// Gives up and removes the file.
+    /// Cancels the snapshot and removes the file.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -79,14 +79,14 @@ impl SnapshotWriter {
     }
 }
 
-/// Writes behind the `len` bytes that a file has, and syncs it now and then.
+/// Appends to a file of `len` bytes, with a sync every [`SYNC_INTERVAL_BYTES`].
 pub(super) fn append(file: &dyn DiskFile, bytes: &[u8], len: u64) -> io::Result<()> {
     file.write_all_at(bytes, len)?;
     let is_due = (len + bytes.len() as u64) / SYNCED_BYTES > len / SYNCED_BYTES;
     if is_due { file.sync_data() } else { Ok(()) }
 }
 
-/// Removes what could not be written. If that fails too, the next start does it.
+/// Removes a failed snapshot. If that fails too, the next start removes it.
 fn discard(snapshots: &Snapshots, path: &Path) {
     let _ = snapshots.disk.remove_file(path);
 }

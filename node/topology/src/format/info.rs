@@ -8,32 +8,30 @@ use super::{Liveness, View};
 use crate::slot::SLOT_COUNT;
 use crate::topology::Shard;
 
-/// What only the answering node can add.
+/// Node-local inputs to `CLUSTER INFO`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct InfoFacts<'a> {
     /// `cluster-require-full-coverage`: one slot that is not served puts the
     /// whole cluster into state `fail`.
     pub require_full_coverage: bool,
-    /// The cluster has removed the answering node, for which it is down.
+    /// The local node was removed from the cluster, so it reports the state `fail`.
     pub is_removed: bool,
-    /// Messages of the bus by kind. Kinds with a count of 0 are not shown.
+    /// Bus message counts by type. Zero counts are omitted from the reply.
     pub messages: &'a [MessageCount],
-    /// How often a link was dropped because its buffer was full.
+    /// The number of links dropped because their buffer was full.
     pub links_over_limit: u64,
 }
 
-/// How many messages of one kind went over the bus.
+/// Counters for one type of bus message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MessageCount {
     /// As in `cluster_stats_messages_<kind>_sent`.
     pub kind: &'static str,
-    /// How many this node has sent.
     pub sent: u64,
-    /// How many it has received.
     pub received: u64,
 }
 
-/// Slots by the state of who serves them.
+/// Slot counts by the liveness of the owning shard.
 #[derive(Default)]
 struct Coverage {
     assigned: u16,
@@ -42,11 +40,11 @@ struct Coverage {
 }
 
 impl View<'_> {
-    /// The text of `CLUSTER INFO`.
+    /// Formats the reply to `CLUSTER INFO`.
     pub fn info(&self, facts: &InfoFacts<'_>) -> String {
         let mut text = String::new();
         let done = self.try_info(&mut text, facts);
-        done.expect("a String takes all that is written to it");
+        done.expect("writing to a String cannot fail");
         text
     }
 
@@ -90,7 +88,7 @@ impl View<'_> {
         coverage
     }
 
-    /// A shard is as alive as its leader, and failed without one.
+    /// Returns the liveness of the shard's leader, or `Failed` if it has none.
     fn liveness_of(&self, shard: &Shard) -> Liveness {
         match self.hints.leader_of(shard) {
             Some(leader) if leader == self.myself => Liveness::Alive,

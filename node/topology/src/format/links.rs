@@ -1,37 +1,36 @@
-//! `CLUSTER LINKS`: the connections of the bus.
+//! `CLUSTER LINKS`: the cluster bus connections.
 
 use alloc::string::ToString;
 
 use super::Field;
 use crate::id::NodeId;
 
-/// Who opened a link.
+/// Which side opened a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// The answering node.
+    /// Outbound: opened by the local node.
     To,
-    /// The peer.
+    /// Inbound: opened by the peer.
     From,
 }
 
-/// One connection of the bus.
+/// One cluster bus connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
-    /// Who opened it.
     pub direction: Direction,
     /// The peer.
     pub node: NodeId,
-    /// When it was opened, in Unix milliseconds.
+    /// When the link was opened, in Unix milliseconds.
     pub created_ms: u64,
-    /// Bytes set aside for sending.
+    /// The capacity of the send buffer, in bytes.
     pub send_buffer_allocated: u64,
-    /// Bytes that wait there.
+    /// The bytes queued in the send buffer.
     pub send_buffer_used: u64,
 }
 
 impl Link {
-    /// The map in the protocol. As in Redis, `events` says whether there is
-    /// anything to send: `r`, or `rw`.
+    /// Returns the fields of the map reply. As in Redis, `events` is `rw` if data is queued and `r`
+    /// otherwise.
     pub fn fields(&self) -> [(&'static str, Field); 6] {
         let text = |value: &str| Field::Text(value.into());
         let direction = if self.direction == Direction::To { "to" } else { "from" };

@@ -1,16 +1,12 @@
-//! The answers of `CLUSTER …` that clients parse, byte for byte as Redis 7.0
-//! prints them.
+//! Replies to the `CLUSTER …` subcommands that clients parse, in Redis 7.0's exact format.
 //!
-//! Everything here is a pure function of a [`View`]: the replicated topology
-//! together with the few facts that only the answering node has, which are who
-//! it is, whom it can reach, and what it was told to call others. This crate
-//! knows no RESP: what is an array or a map in the protocol is a plain
-//! structure here, with the names and the order of its fields fixed.
+//! Every reply is a pure function of a [`View`]: the replicated topology plus the local node's ID,
+//! its view of peer health and its endpoint preference. This crate does not encode RESP. Arrays and
+//! maps are plain structures with fixed field names and order.
 //!
-//! Where Quoris has no such thing as Redis does, it answers with what a healthy
-//! Redis would: `ping-sent` is 0 for a peer that answers, slots that move are
-//! not marked `[slot->-node]`, because moving is atomic and a client must not
-//! be made to `ASK`.
+//! Where Quoris has no equivalent of a Redis concept, it replies as a healthy Redis would.
+//! `ping-sent` is 0 for a responsive peer. Migrating slots are not marked `[slot->-node]`, because
+//! migration is atomic and clients never need `ASK` redirects.
 
 mod info;
 mod links;
@@ -33,52 +29,48 @@ use crate::leaders::LeaderHints;
 use crate::node::{EndpointType, Node};
 use crate::topology::{Shard, Topology};
 
-/// What the answering node thinks of a peer's life.
+/// A peer's state according to the local failure detector.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Liveness {
-    /// It answers.
     #[default]
     Alive,
-    /// It has not answered for a while (`fail?`).
+    /// The peer has recently stopped responding (`fail?`).
     Suspected,
-    /// It has not answered for longer than `cluster-node-timeout` (`fail`).
+    /// The peer has not responded for longer than `cluster-node-timeout` (`fail`).
     Failed,
 }
 
-/// What the answering node knows about a peer, or itself, from the bus.
+/// The local node's view of a peer (or itself), from the cluster bus.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Whether it answers.
     pub liveness: Liveness,
-    /// Whether there is a connection to it. Ignored for the node itself.
+    /// Whether a bus connection exists. Ignored for the local node.
     pub is_connected: bool,
     /// When the oldest unanswered ping was sent, in Unix milliseconds; 0 if
     /// none is outstanding.
     pub ping_sent_ms: u64,
-    /// When it last answered, in Unix milliseconds; 0 if it never did.
+    /// When the peer last responded, in Unix milliseconds; 0 if never.
     pub pong_received_ms: u64,
-    /// How far its log is applied; 0 if it has nothing yet.
+    /// The peer's applied log index; 0 if it has no data yet.
     pub offset: u64,
 }
 
-/// The topology as one node shows it to one kind of client.
+/// The topology as one node presents it to TLS or plaintext clients.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The replicated record.
     pub topology: &'a Topology,
-    /// What was heard about leaders since.
     pub hints: &'a LeaderHints,
-    /// The answering node.
+    /// The local node.
     pub myself: NodeId,
     /// `cluster-preferred-endpoint-type`.
     pub preferred: EndpointType,
-    /// Whether the client came with TLS, and so is told of TLS ports.
+    /// Whether the client uses TLS, in which case TLS ports are reported.
     pub tls: bool,
-    /// What the answering node knows about each node.
+    /// Looks up the local view of each node's health.
     pub health: &'a dyn Fn(NodeId) -> Health,
 }
 
-/// A value in a list of named fields.
+/// A value in a map reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Field {
     /// A bulk string.
@@ -92,9 +84,8 @@ impl<'a> View<'a> {
         (self.health)(node.id)
     }
 
-    /// Who is shown as a shard's master. While no leader is known it is the
-    /// last one or, before the first, the member that formed the group: clients
-    /// insist on one, and it will point them on.
+    /// Returns the node to report as a shard's master. Clients require one, so while no leader is
+    /// known this is the last recorded leader or the first member, which will redirect them.
     fn master_of(&self, shard: &Shard) -> Option<&'a Node> {
         let leader = self.hints.leader_of(shard).or_else(|| shard.nominal_leader());
         self.topology.node(leader?)
@@ -105,7 +96,7 @@ impl<'a> View<'a> {
         shard.and_then(|shard| self.master_of(shard)).is_some_and(|master| master.id == node.id)
     }
 
-    /// The members of a shard except its master, in the order of joining.
+    /// Iterates over the members other than the master, in join order.
     fn replicas_of(&self, shard: &'a Shard) -> impl Iterator<Item = &'a Node> {
         let master = self.master_of(shard).map(|master| master.id);
         let others = shard.members.iter().filter(move |member| Some(**member) != master);

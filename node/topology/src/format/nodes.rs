@@ -1,4 +1,4 @@
-//! `CLUSTER NODES`, and `CLUSTER REPLICAS`, which gives some of its lines.
+//! `CLUSTER NODES` and `CLUSTER REPLICAS`, which share this line format:
 //!
 //! ```text
 //! <id> <host>:<port>@<bus port>[,<hostname>] <flags> <master id or ->
@@ -16,10 +16,10 @@ use crate::id::{NodeId, ShardId};
 use crate::node::Node;
 use crate::slot::SlotRange;
 
-/// Why there are no replicas to list; shown as the text behind `ERR `.
+/// An error from `CLUSTER REPLICAS`. Displays as the text after `ERR `.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotAMaster {
-    /// The argument names no node.
+    /// The argument is not the ID of a known node.
     Unknown(String),
     /// The node is a replica itself.
     Replica,
@@ -37,7 +37,7 @@ impl fmt::Display for NotAMaster {
 impl core::error::Error for NotAMaster {}
 
 impl View<'_> {
-    /// The text of `CLUSTER NODES`: a line for each node, each with its `\n`.
+    /// Formats the reply to `CLUSTER NODES`: one `\n`-terminated line per node.
     pub fn nodes(&self) -> String {
         let mut slots: BTreeMap<ShardId, Vec<SlotRange>> = BTreeMap::new();
         for (range, shard) in self.topology.slot_ranges() {
@@ -52,10 +52,10 @@ impl View<'_> {
         text
     }
 
-    /// The lines of `CLUSTER REPLICAS <argument>`, without their ends.
+    /// Formats the lines of `CLUSTER REPLICAS <argument>`, without line terminators.
     ///
     /// # Errors
-    /// If the argument is not the id of a master.
+    /// Returns an error if the argument is not the ID of a master.
     pub fn replicas(&self, argument: &str) -> Result<Vec<String>, NotAMaster> {
         let id: Option<NodeId> = argument.parse().ok();
         let node = id
@@ -73,7 +73,7 @@ impl View<'_> {
 
     fn write_line(&self, text: &mut String, node: &Node, slots: &[SlotRange]) {
         let done = self.try_write_line(text, node, slots);
-        done.expect("a String takes all that is written to it");
+        done.expect("writing to a String cannot fail");
     }
 
     fn try_write_line(&self, text: &mut String, node: &Node, slots: &[SlotRange]) -> fmt::Result {

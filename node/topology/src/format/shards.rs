@@ -12,35 +12,33 @@ use crate::id::{NodeId, ShardId};
 use crate::node::Node;
 use crate::slot::SlotRange;
 
-/// One shard.
+/// One shard in the reply to `CLUSTER SHARDS`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardEntry<'a> {
-    /// Its slots; empty if it owns none.
+    /// Empty if the shard owns no slots.
     pub slots: Vec<SlotRange>,
-    /// Its nodes, the master in front.
+    /// The members, master first.
     pub nodes: Vec<ShardNode<'a>>,
-    /// Its name.
     pub id: ShardId,
 }
 
 /// One node of a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardNode<'a> {
-    /// Who it is.
     pub id: NodeId,
     /// Port without TLS, 0 if it has none.
     pub port: u16,
     /// Port with TLS, 0 if it has none.
     pub tls_port: u16,
-    /// Where peers reach it.
+    /// The host that peers connect to.
     pub ip: &'a str,
-    /// What a client is to connect to.
+    /// The host that clients should connect to.
     pub endpoint: &'a str,
-    /// What it announces.
+    /// `cluster-announce-hostname`.
     pub hostname: Option<&'a str>,
     /// `master` or `replica`.
     pub role: &'static str,
-    /// How far its log is applied.
+    /// The applied log index.
     pub offset: u64,
     /// `online`, `loading` or `fail`.
     pub health: &'static str,
@@ -49,7 +47,7 @@ pub struct ShardNode<'a> {
 }
 
 impl ShardNode<'_> {
-    /// The map in the protocol; ports that there are none of are left out.
+    /// Returns the fields of the map reply. Disabled ports are omitted.
     pub fn fields(&self) -> Vec<(&'static str, Field)> {
         let text = |value: &str| Field::Text(value.into());
         let mut fields = Vec::from([("id", Field::Text(self.id.to_string()))]);

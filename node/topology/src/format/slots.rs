@@ -1,9 +1,8 @@
 //! `CLUSTER SLOTS`: ranges with the nodes that serve them.
 //!
-//! In the protocol an entry is `[start, end, node, node…]` with the master in
-//! front, and a node is `[endpoint or null, port, id, metadata]`, where the
-//! metadata is a map of all that is known about where the node is and was not
-//! said already.
+//! In the protocol an entry is `[start, end, node, node…]` with the master first, and a node is
+//! `[endpoint or null, port, id, metadata]`. The metadata map holds the addresses that are not
+//! already given as the endpoint, and the zone.
 
 use alloc::vec::Vec;
 
@@ -12,31 +11,29 @@ use crate::id::NodeId;
 use crate::node::{EndpointType, Node};
 use crate::slot::SlotRange;
 
-/// One range of slots with its nodes, the master in front.
+/// A slot range and the nodes that serve it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotsEntry<'a> {
-    /// The slots.
     pub range: SlotRange,
-    /// Who serves them.
+    /// The master, followed by its replicas.
     pub nodes: Vec<SlotsNode<'a>>,
 }
 
 /// One node of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotsNode<'a> {
-    /// What to connect to; null in the protocol if there is none.
+    /// The host that clients should connect to. `None` is encoded as null.
     pub endpoint: Option<&'a str>,
-    /// The port for a client of this kind.
+    /// The TLS or plaintext port, matching the client's connection.
     pub port: u16,
-    /// Who it is.
     pub id: NodeId,
-    /// `ip` and `hostname`, as far as they are not the endpoint, and the zone.
+    /// `ip` and `hostname`, unless used as the endpoint, and `availability-zone`.
     pub metadata: Vec<(&'static str, &'a str)>,
 }
 
 impl<'a> View<'a> {
-    /// The entries of `CLUSTER SLOTS` in order of slots. Replicas that have
-    /// failed or hold nothing yet are left out, as in Redis.
+    /// Returns the entries of `CLUSTER SLOTS` in slot order. As in Redis, replicas that have failed
+    /// or have no data yet are omitted.
     pub fn slots(&self) -> Vec<SlotsEntry<'a>> {
         let entries = self.topology.slot_ranges().filter_map(|(range, shard)| {
             let master = self.master_of(shard)?;

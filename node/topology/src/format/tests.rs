@@ -1,5 +1,4 @@
-//! The literal answers, next to those of `redis-server` 7.0.15 with the same
-//! nodes in the same state.
+//! Compares the replies with those of `redis-server` 7.0.15 for the same nodes in the same state.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -70,7 +69,7 @@ fn healthy(_: NodeId) -> Health {
     Health { is_connected: true, pong_received_ms, offset: 56, ..Health::default() }
 }
 
-/// Applies `ask` to the cluster as A sees it.
+/// Calls `query` with node A's view of the cluster.
 fn seen<T>(
     topology: &Topology,
     preferred: EndpointType,
@@ -122,7 +121,7 @@ fn nodes_after_a_failure_and_with_gaps() {
     assert!(lines[3].contains(" master,fail? - "));
 }
 
-/// What Redis shows on a node that was never told its own address.
+/// Matches Redis's output on a node that has not learned its own address.
 #[test]
 fn nodes_of_a_node_alone() {
     let address = crate::Address { port: 27440, bus_port: 37440, ..crate::Address::default() };
@@ -233,8 +232,8 @@ fn show_shards(view: &View<'_>) -> Vec<(String, Vec<String>)> {
 #[test]
 fn shards_list_every_node_with_its_health() {
     let mut topology = cluster();
-    topology.nodes.get_mut(&id(C)).expect("it is there").tls_port = 17433;
-    topology.nodes.get_mut(&id(A)).expect("it is there").zone = Some("eu-1".into());
+    topology.nodes.get_mut(&id(C)).expect("the node exists").tls_port = 17433;
+    topology.nodes.get_mut(&id(A)).expect("the node exists").zone = Some("eu-1".into());
     let health = |node| match node {
         node if node == id(A2) => Health { offset: 0, ..healthy(node) },
         node if node == id(B) => Health { liveness: Liveness::Failed, ..healthy(node) },
@@ -336,7 +335,7 @@ fn the_state_follows_the_slots_that_are_served() {
 #[test]
 fn clients_with_tls_are_told_of_tls_ports() {
     let mut topology = cluster();
-    topology.nodes.get_mut(&id(C)).expect("it is there").tls_port = 17433;
+    topology.nodes.get_mut(&id(C)).expect("the node exists").tls_port = 17433;
     let hints = LeaderHints::default();
     let preferred = EndpointType::Ip;
     let view = View {

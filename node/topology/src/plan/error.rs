@@ -1,4 +1,4 @@
-//! What can be wrong with a plan, in words for the person who made it.
+//! Plan validation errors and warnings, with messages for the operator.
 
 use alloc::string::String;
 use core::fmt;
@@ -8,9 +8,9 @@ use crate::id::{NodeId, ShardId};
 use crate::node::BadAddress;
 use crate::slot::{SLOT_COUNT, Slot};
 
-/// What is wrong with a plan.
+/// The reason why a plan is invalid or cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each variant is its own message below")]
+#[expect(missing_docs, reason = "the Display implementation describes each variant")]
 pub enum PlanError {
     Json(String),
     Sealed,
@@ -44,17 +44,17 @@ pub enum PlanError {
 impl fmt::Display for PlanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Json(problem) => write!(f, "the plan is not valid JSON for a plan: {problem}"),
+            Self::Json(problem) => write!(f, "invalid plan JSON: {problem}"),
             Self::Sealed => f.write_str(
-                "the plan is not sealed for this node as it runs now: ask it for its key again",
+                "the plan is not sealed with this node's current key; fetch the key again",
             ),
             Self::NoNodes => f.write_str("the plan has no nodes"),
             Self::NoShards => f.write_str("the plan has no shards"),
             Self::TwiceNode(node) => write!(f, "node {node} is listed twice"),
             Self::SameRaftId(one, other) => write!(
                 f,
-                "nodes {one} and {other} start with the same 16 digits, which Raft knows them by: \
-                 give one of them a new data directory"
+                "the IDs of nodes {one} and {other} start with the same 16 digits, so their \
+                 Raft IDs collide; give one of them a new data directory"
             ),
             Self::BadAddress(node, problem) => write!(f, "node {node}: {problem}"),
             Self::TwiceAddress { address, nodes: [one, other] } => {
@@ -64,13 +64,13 @@ impl fmt::Display for PlanError {
             Self::EmptyShard(shard) => write!(f, "shard {shard} has no members"),
             Self::CrowdedShard { shard, members } => write!(
                 f,
-                "shard {shard} has {members} members, and {SHARD_MEMBERS_MAX} are the most it may"
+                "shard {shard} has {members} members; the maximum is {SHARD_MEMBERS_MAX}"
             ),
             Self::UnknownMember { shard, node } => {
                 write!(f, "shard {shard} has the member {node}, which is not a node of the plan")
             }
             Self::ForeignMember { shard, node } => {
-                write!(f, "shard {shard} has the member {node}, which says it is in another shard")
+                write!(f, "shard {shard} has the member {node}, which belongs to another shard")
             }
             Self::TwiceMember { shard, node } => {
                 write!(f, "shard {shard} lists its member {node} twice")
@@ -79,25 +79,25 @@ impl fmt::Display for PlanError {
                 write!(f, "node {node} is not a member of the shard that it names")
             }
             Self::TwiceSlot { slot, shards: [one, other] } => {
-                write!(f, "slot {slot} is given to shard {one} and to shard {other}")
+                write!(f, "slot {slot} is assigned to both shard {one} and shard {other}")
             }
             Self::UncoveredSlots { first, count } => {
-                write!(f, "{count} slots are given to no shard, the first is {first}")
+                write!(f, "{count} slots are not assigned to any shard, starting with slot {first}")
             }
             Self::VoterCount(count) => {
-                write!(f, "the topology has 1 to {TOPOLOGY_VOTERS_MAX} voters, not {count}")
+                write!(f, "the topology group needs 1 to {TOPOLOGY_VOTERS_MAX} voters, not {count}")
             }
             Self::UnknownVoter(node) => {
                 write!(f, "the topology voter {node} is not a node of the plan")
             }
             Self::TwiceVoter(node) => write!(f, "the topology voter {node} is listed twice"),
             Self::FirstNodeMustVote(node) => {
-                write!(f, "node {node} comes first and so forms the topology: it must be a voter")
+                write!(f, "the first node, {node}, bootstraps the topology group and must be a voter")
             }
             Self::UnknownGuest(node) => {
                 write!(f, "the invitation is for node {node}, which is not among its nodes")
             }
-            Self::BadSeed => f.write_str("the hash seed of an invitation is 32 hexadecimal digits"),
+            Self::BadSeed => f.write_str("the hash seed of an invitation must be 32 hexadecimal digits"),
             Self::TooFewNodes { nodes, per_shard } => {
                 write!(f, "{nodes} nodes are too few for one shard of {per_shard}")
             }
@@ -120,22 +120,17 @@ impl fmt::Display for PlanError {
 
 impl core::error::Error for PlanError {}
 
-/// Something about a valid plan that its author may not have intended.
+/// A property of a valid plan that reduces fault tolerance or wastes a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanWarning {
-    /// One node more than needed: it adds a vote, and no further failure that
-    /// the shard survives.
+    /// The shard has an even number of members, and tolerates no more failures than with one fewer.
     EvenShard {
-        /// The shard.
         shard: ShardId,
-        /// Its even number of members.
         members: usize,
     },
-    /// Losing this host means losing the shard's majority.
+    /// The shard loses its quorum if this host fails.
     HostHoldsMajority {
-        /// The shard.
         shard: ShardId,
-        /// The host.
         host: String,
     },
 }
@@ -145,7 +140,8 @@ impl fmt::Display for PlanWarning {
         match self {
             Self::EvenShard { shard, members } => write!(
                 f,
-                "shard {shard} has {members} members and survives the loss of {}, as {} would",
+                "shard {shard} has {members} members and survives the loss of {}, no more \
+                 than with {}",
                 (members - 1) / 2,
                 members - 1
             ),

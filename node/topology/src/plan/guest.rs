@@ -1,10 +1,9 @@
-//! Inviting a node into a cluster that runs.
+//! Invitations, with which a node joins a running cluster.
 //!
-//! An invitation is a [`Plan`] as the cluster is now, made for one node, its
-//! [`Guest`]. The node takes it as it would take the plan of a new cluster, with
-//! one difference: everything that a plan has its nodes found exists already. The
-//! exception is a shard that begins with the guest, which founds it; and whether
-//! that is so is for the record to say, not for the guest to guess.
+//! An invitation is a [`Plan`] that describes the current cluster and names one [`Invitee`]. The
+//! node handles it like the plan of a new cluster, except that the Raft groups already exist and
+//! are not bootstrapped again. The one exception is a new shard whose first member is the invitee.
+//! The topology decides whether that applies; the invitee never infers it.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,20 +14,19 @@ use super::{Plan, PlannedShard, Secret};
 use crate::id::NodeId;
 use crate::topology::{Shard, Topology};
 
-/// The node that an invitation is for.
+/// The recipient of an invitation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Guest {
-    /// Who it is.
     pub node: NodeId,
-    /// Whether its shard begins with it.
+    /// Whether the node must bootstrap its shard's Raft group.
     pub founds_shard: bool,
-    /// What the nodes of the cluster hash keys under: 32 hexadecimal digits.
+    /// The cluster-wide seed for hashing keys, as 32 hex digits.
     pub hash_seed: Secret,
 }
 
 impl Guest {
-    /// The seed as bytes; `None` if it is not one.
+    /// Decodes the hash seed. Returns `None` if it is malformed.
     pub fn seed(&self) -> Option<[u8; 16]> {
         let digits = self.hash_seed.0.as_bytes();
         let mut seed = [0; 16];
@@ -44,8 +42,8 @@ impl Guest {
 }
 
 impl Plan {
-    /// The invitation for a node that is recorded already; `None` if it is not. The nodes share the secret,
-    /// and may talk by TLS.
+    /// Builds the invitation for a node, or returns `None` if the node is not in the topology yet.
+    /// `secret` and `is_encrypted` are the cluster bus settings.
     pub fn invitation(
         topology: &Topology,
         node: NodeId,

@@ -1,6 +1,6 @@
-//! The plan of a cluster: what `cluster-cli create` sends to every node.
+//! The cluster bootstrap plan, which `cluster-cli create` sends to every node.
 //!
-//! As JSON, which is how `CLUSTER FORM` carries it:
+//! `CLUSTER FORM` carries it as JSON:
 //!
 //! ```json
 //! {"cluster_id": "40 hex", "secret": "hex",
@@ -10,12 +10,11 @@
 //!  "topology_voters": ["40 hex"]}
 //! ```
 //!
-//! On its way to a node it is [`sealed`].
+//! In transit the plan is encrypted for its recipient; see [`PlanKey`].
 //!
-//! The first node of the plan forms the topology group and the first member of
-//! each shard forms that shard's group, so their places carry a meaning.
-//! The secret of the bus travels in the plan but is never recorded in the
-//! replicated topology: see [`Plan::without_secret`].
+//! Order is significant: the first node bootstraps the topology group, and the first member of each
+//! shard bootstraps that shard's group. The plan contains the cluster bus secret, which is never
+//! stored in the replicated topology; see [`Plan::without_secret`].
 
 mod error;
 mod guest;
@@ -47,25 +46,24 @@ pub const SHARD_MEMBERS_MAX: usize = 5;
 /// The topology group has at most this many voters.
 pub const TOPOLOGY_VOTERS_MAX: usize = 5;
 
-/// A complete description of a cluster to be.
+/// The complete initial configuration of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// What the cluster will be known by.
     pub cluster_id: ClusterId,
-    /// What its nodes prove to each other on the bus.
+    /// The shared secret that authenticates nodes on the cluster bus.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<Secret>,
-    /// Its nodes talk by TLS unless they are told otherwise. Early builds did not.
+    /// Whether the bus uses TLS unless configured otherwise. False in plans from early builds.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_encrypted: bool,
-    /// Every node; the first forms the topology group.
+    /// All nodes. The first one bootstraps the topology group.
     pub nodes: Vec<Node>,
-    /// Every shard; the first member of each forms its group.
+    /// All shards. The first member of each bootstraps its group.
     pub shards: Vec<PlannedShard>,
     /// The nodes that vote in the topology group; the others are learners.
     pub topology_voters: Vec<NodeId>,
-    /// In an invitation to a cluster that runs: whom it is for.
+    /// Set if the plan is an invitation to join a running cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guest: Option<Guest>,
 }
@@ -74,21 +72,19 @@ pub struct Plan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlannedShard {
-    /// Its name.
     pub id: ShardId,
-    /// The slots that it will own.
     pub slots: Vec<SlotRange>,
-    /// Its nodes, the first leader to be in front.
+    /// The members, starting with the intended first leader.
     pub members: Vec<NodeId>,
 }
 
-/// A text that must not show up in a log line.
+/// A string that is redacted in `Debug` output, so that it cannot reach a log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
 
 impl Secret {
-    /// A new one for a cluster, made of random bytes.
+    /// Creates a cluster secret by hex-encoding random bytes.
     pub fn draw(random: [u8; 32]) -> Self {
         Self(random.iter().map(|byte| format!("{byte:02x}")).collect())
     }
@@ -104,7 +100,7 @@ impl Plan {
     /// Reads the JSON form and validates it.
     ///
     /// # Errors
-    /// If it is not JSON of a plan, or is a plan with something wrong.
+    /// Returns an error if the JSON is malformed or the plan is invalid.
     pub fn from_json(json: &[u8]) -> Result<Self, PlanError> {
         let plan: Self =
             serde_json::from_slice(json).map_err(|error| PlanError::Json(format!("{error}")))?;
@@ -112,28 +108,27 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The JSON form, on one line.
+    /// Serializes the plan as single-line JSON.
     pub fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("a plan has only strings for keys")
+        serde_json::to_string(self).expect("all map keys are strings")
     }
 
-    /// The same plan as it may be recorded where every node can read it.
+    /// Returns a copy that is safe to store in the replicated log.
     #[must_use]
     pub fn without_secret(&self) -> Self {
         Self { secret: None, ..self.clone() }
     }
 
-    /// The node of this id.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// Whether the plan describes a cluster: every node in exactly one shard,
-    /// every slot given once, ids and addresses unique, voters among the nodes.
-    /// The warnings are for a person to consider.
+    /// Checks that every node is in exactly one shard, every slot is assigned once, IDs and
+    /// addresses are unique, and all voters are nodes of the plan. Returns warnings for the
+    /// operator.
     ///
     /// # Errors
-    /// The first thing wrong with it.
+    /// Returns the first violation found.
     pub fn validate(&self) -> Result<Vec<PlanWarning>, PlanError> {
         self.check_nodes()?;
         self.check_members()?;
@@ -159,7 +154,7 @@ impl Plan {
             let address = node.address();
             let checked = if alone { address.check_unless_unknown() } else { address.check() };
             checked.map_err(|problem| PlanError::BadAddress(node.id, problem))?;
-            // In a cluster that runs, a node may be where another has been.
+            // In a running cluster, a node may reuse the address of a former node.
             if self.guest.is_some() {
                 continue;
             }
@@ -254,7 +249,7 @@ impl Plan {
     }
 }
 
-/// `homes` says where each node says it is; `housed` collects the members.
+/// `shard_by_node` holds the shard that each node names. `seen_members` accumulates across shards.
 fn check_members_of(
     planned: &PlannedShard,
     homes: &BTreeMap<NodeId, ShardId>,
@@ -279,7 +274,7 @@ fn check_members_of(
     Ok(())
 }
 
-/// The rules for topology voters, shared with the change that replaces them.
+/// Validates topology voters. Also used for [`SetVoters`](crate::Change::SetVoters).
 pub(crate) fn check_voters(
     voters: &[NodeId],
     is_known: impl Fn(NodeId) -> bool,

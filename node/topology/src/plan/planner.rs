@@ -1,10 +1,9 @@
-//! Turning a list of empty nodes into a [`Plan`].
+//! Builds a [`Plan`] from a list of empty nodes.
 //!
-//! Members of one shard go to different hosts wherever the hosts allow it:
-//! nodes are lined up host by host and dealt to the shards like cards, so a
-//! host with `n` nodes gives any of `s` shards at most `n / s`, rounded up,
-//! which no other arrangement can better. The first leaders are then spread over
-//! hosts one after the other, each to the host that has the fewest so far.
+//! Members of one shard are placed on different hosts where possible. Nodes are grouped by host and
+//! assigned to shards round-robin, so a host with `n` nodes has at most `ceil(n / s)` members in
+//! any of `s` shards, which is optimal. Each shard's first leader is then chosen on the host that
+//! has the fewest leaders so far.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -14,25 +13,24 @@ use crate::node::{Address, Node};
 use crate::plan::{Plan, PlanError, PlannedShard, SHARD_MEMBERS_MAX, Secret, choose_voters};
 use crate::slot::{SLOT_COUNT, SlotRange};
 
-/// What a plan is made from besides the nodes.
+/// Parameters of [`Plan::new`].
 pub struct PlanOptions<'a> {
-    /// The name of the new cluster.
     pub cluster_id: ClusterId,
-    /// What its nodes will prove to each other on the bus.
+    /// The shared secret that authenticates nodes on the cluster bus.
     pub secret: Option<Secret>,
     /// Followers per shard; 2 makes shards of three.
     pub replicas_per_shard: usize,
-    /// Draws a fresh name for each shard; this crate has no randomness.
+    /// Generates a random ID for each shard; this crate has no source of randomness.
     pub shard_id: &'a mut dyn FnMut() -> ShardId,
 }
 
 impl Plan {
-    /// Plans a cluster of these empty nodes, as `redis-cli --cluster create`
-    /// would: equal ranges of slots in order, the first given nodes lead.
+    /// Plans a cluster like `redis-cli --cluster create`: equal slot ranges in order, with the
+    /// first listed nodes preferred as leaders.
     ///
     /// # Errors
-    /// If the nodes cannot be split into whole shards, or one of them has a
-    /// bad or doubled id or address.
+    /// Returns an error if the nodes cannot be split into whole shards, or if an ID or address is
+    /// invalid or duplicated.
     pub fn new(nodes: Vec<(NodeId, Address)>, options: PlanOptions<'_>) -> Result<Self, PlanError> {
         let per_shard = 1 + options.replicas_per_shard;
         let shard_count = shard_count(nodes.len(), per_shard)?;
@@ -48,7 +46,7 @@ impl Plan {
             .collect();
         let home = |place| dealt.iter().position(|places| places.contains(&place));
         let nodes = nodes.into_iter().enumerate().map(|(place, (id, address))| {
-            let shard = shard_ids[home(place).expect("every node was dealt to a shard")];
+            let shard = shard_ids[home(place).expect("every node was assigned to a shard")];
             Node::new(id, shard, address)
         });
         let mut plan = Self {
@@ -65,11 +63,11 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The plan of a fresh node: a whole cluster of one shard and one node.
-    /// Its host may be empty.
+    /// Returns the plan of a new node: a cluster with one shard and one member. The host may be
+    /// empty.
     ///
     /// # Errors
-    /// If the address is a bad one.
+    /// Returns an error if the address is invalid.
     pub fn alone(
         cluster_id: ClusterId,
         node: NodeId,
@@ -96,7 +94,6 @@ impl Plan {
 }
 
 impl Node {
-    /// A node of `shard` at `address`.
     pub fn new(id: NodeId, shard: ShardId, address: Address) -> Self {
         let Address { host, hostname, port, bus_port, tls_port, zone } = address;
         Self { id, host, hostname, port, bus_port, tls_port, zone, shard }
@@ -122,19 +119,19 @@ fn shard_count(nodes: usize, per_shard: usize) -> Result<usize, PlanError> {
     }
 }
 
-/// `count` ranges of nearly equal length, rounded as `redis-cli` rounds them:
-/// 0-5460, 5461-10922 and 10923-16383 for three.
+/// Splits all slots into `count` nearly equal ranges, rounding like `redis-cli`: 0-5460, 5461-10922
+/// and 10923-16383 for three.
 pub fn even_slots(count: usize) -> Vec<SlotRange> {
     let total = usize::from(SLOT_COUNT);
-    assert!((1..=total).contains(&count), "there are as many shards as slots at most");
+    assert!((1..=total).contains(&count), "the shard count must be between 1 and the slot count");
     let start = |place: usize| (2 * place * total + count) / (2 * count);
     (0..count)
         .map(|place| SlotRange::new(start(place) as u16, (start(place + 1) - 1) as u16))
         .collect::<Result<_, _>>()
-        .expect("each share is at least one slot long")
+        .expect("each range has at least one slot")
 }
 
-/// The places of the nodes of each shard, the first leader in front.
+/// Returns the node indexes of each shard, starting with its first leader.
 fn deal(nodes: &[(NodeId, Address)], shard_count: usize) -> Vec<Vec<usize>> {
     let mut hosts: Vec<(&str, Vec<usize>)> = Vec::new();
     for (place, (_, address)) in nodes.iter().enumerate() {
@@ -153,7 +150,7 @@ fn deal(nodes: &[(NodeId, Address)], shard_count: usize) -> Vec<Vec<usize>> {
         let load = |place: usize| leaders_on.get(host(place)).copied().unwrap_or(0);
         let best = (0..places.len())
             .min_by_key(|seat| load(places[*seat]))
-            .expect("every shard was dealt a node");
+            .expect("every shard was assigned a node");
         *leaders_on.entry(host(places[best])).or_default() += 1;
         places[..=best].rotate_right(1);
     }

@@ -1,8 +1,9 @@
-//! A plan on its way to one node. It holds the secret of the cluster, and may pass networks and tools that
-//! should not read that.
+//! Encrypts a plan for one node. The plan contains the cluster secret and may pass through
+//! untrusted networks and tools.
 //!
-//! The node tells a public key, and the plan is put into a *sealed box* of libsodium for it: only that node
-//! can open it. Who sent it is not proven, and need not be: whoever may give a node orders may give it a plan.
+//! The node publishes a public key, and the sender puts the plan into a libsodium *sealed box* that
+//! only this node can open. The box does not authenticate the sender; any client that may
+//! administer the node may send it a plan.
 
 use alloc::string::String;
 
@@ -14,24 +15,24 @@ use rand_chacha::rand_core::SeedableRng as _;
 
 use super::{Plan, PlanError};
 
-/// What a node opens its plan with.
+/// The private key with which a node decrypts its plan.
 pub struct PlanKey(SecretKey);
 
 impl PlanKey {
-    /// A key made of random bytes.
+    /// Creates a key from random bytes.
     pub fn new(random: [u8; 32]) -> Self {
         Self(random.into())
     }
 
-    /// Its public half, for [`Plan::sealed`].
+    /// Returns the Base64-encoded public key, for [`Plan::sealed`].
     pub fn public(&self) -> String {
         BASE64_STANDARD.encode(self.0.public_key().as_bytes())
     }
 
-    /// Reads a plan, sealed for this key or open as JSON.
+    /// Decodes a plan that is either sealed for this key or plain JSON.
     ///
     /// # Errors
-    /// If it is for another key, or there is something wrong with it.
+    /// Returns an error if decryption fails or the plan is invalid.
     pub fn read(&self, text: &[u8]) -> Result<Plan, PlanError> {
         if text.starts_with(b"{") {
             return Plan::from_json(text);
@@ -42,8 +43,8 @@ impl PlanKey {
 }
 
 impl Plan {
-    /// The plan as only the node can read it that told this public key; nothing if it is none. No two calls
-    /// may have the same random bytes.
+    /// Encrypts the plan for `public_key` and encodes it as Base64. Returns `None` if the key is
+    /// malformed. `random` must never be reused.
     pub fn sealed(&self, public_key: &str, random: [u8; 32]) -> Option<String> {
         let key = BASE64_STANDARD.decode(public_key).ok()?;
         let key = PublicKey::from_slice(&key).ok()?;

@@ -1,13 +1,11 @@
-//! Who votes in the topology group.
+//! Selects the voters of the topology group.
 //!
-//! An odd number of nodes, up to five, so that the group survives as many losses
-//! as it can without asking more nodes than it must. What can be lost at once is
-//! a zone, a host, or a shard's machines, so voters are spread over all three, in
-//! this order.
+//! The group has an odd number of voters, at most five, which gives the best fault tolerance for
+//! its quorum size. Zones, hosts and shards are failure domains, so voters are spread over all
+//! three, in that order of priority.
 //!
-//! Changing a voter costs two entries and brings nothing unless the spread gets
-//! better by it. So whoever votes goes on voting while he lives, and is replaced
-//! only by somebody who makes the group strictly harder to kill.
+//! Replacing a voter costs two log entries. A live voter is therefore replaced only by a node that
+//! strictly improves the spread.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -16,8 +14,8 @@ use super::TOPOLOGY_VOTERS_MAX;
 use crate::id::NodeId;
 use crate::node::Node;
 
-/// The voters of a cluster that is only just planned: first the first node, then
-/// always one from the zone, the shard and the host that have the fewest so far.
+/// Chooses the voters of a new cluster: the first node, then repeatedly a node from the zone, shard
+/// and host with the fewest voters so far.
 pub fn choose_voters(nodes: &[Node]) -> Vec<NodeId> {
     let nodes: Vec<&Node> = nodes.iter().collect();
     let mut chosen = Vec::new();
@@ -25,8 +23,8 @@ pub fn choose_voters(nodes: &[Node]) -> Vec<NodeId> {
     chosen.into_iter().map(|node| node.id).collect()
 }
 
-/// The voters that a running cluster is to have, given those that it has. Nodes
-/// that are not alive vote only where there are no others.
+/// Returns the desired voters of a running cluster, given the current ones. Failed nodes are chosen
+/// only if there are too few live ones.
 pub fn revise_voters<'a>(
     nodes: impl IntoIterator<Item = &'a Node>,
     current: &[NodeId],
@@ -42,7 +40,7 @@ pub fn revise_voters<'a>(
             exposure(&rest, &is_alive)
         };
         let spare = (0..chosen.len()).min_by_key(|place| without(*place));
-        chosen.remove(spare.expect("there are too many"));
+        chosen.remove(spare.expect("there is a surplus voter"));
     }
     fill(&mut chosen, &nodes, &is_alive);
     while let Some((place, better)) = improvement(&chosen, &nodes, &is_alive) {
@@ -51,7 +49,6 @@ pub fn revise_voters<'a>(
     chosen.into_iter().map(|node| node.id).collect()
 }
 
-/// How many voters there are to be among so many nodes.
 fn wanted(nodes: usize) -> usize {
     match nodes {
         0 => 0,
@@ -75,7 +72,7 @@ fn fill<'a>(chosen: &mut Vec<&'a Node>, nodes: &[&'a Node], is_alive: impl Fn(No
             )
         };
         let free = nodes.iter().filter(|node| is_free(chosen, node));
-        // An id that is given twice runs out early; the plan is then refused.
+        // Duplicate IDs exhaust the candidates early; validation then rejects the plan.
         let Some(next) = free.min_by_key(|node| crowd(node)) else { return };
         chosen.push(next);
     }
@@ -85,7 +82,7 @@ fn is_free(chosen: &[&Node], node: &Node) -> bool {
     chosen.iter().all(|voter| voter.id != node.id)
 }
 
-/// The exchange that helps most, if one helps: which place, and who gets it.
+/// Returns the swap that lowers the risk most, if any: the voter's index and its replacement.
 fn improvement<'a>(
     chosen: &[&'a Node],
     nodes: &[&'a Node],
@@ -103,9 +100,9 @@ fn improvement<'a>(
     (best < now).then_some(exchange)
 }
 
-/// How much is lost at a blow; less is better. First the voters that are lost
-/// already, then for zones, hosts and shards the squares of how many voters share
-/// one: of two ways to spread the same number, the more even one has the smaller sum.
+/// Scores a voter set's exposure to correlated failures; lower is better. Compared
+/// lexicographically: the number of failed voters, then the sum of squared voter counts per zone,
+/// host and shard. A more even spread has a smaller sum.
 fn exposure(voters: &[&Node], is_alive: &impl Fn(NodeId) -> bool) -> [usize; 4] {
     let dead = voters.iter().filter(|voter| !is_alive(voter.id)).count();
     let zones = squares(voters.iter().map(|voter| &voter.zone));
@@ -129,7 +126,7 @@ mod tests {
     use crate::id::ShardId;
     use crate::node::Address;
 
-    /// Node `number` of a zone, a host and a shard.
+    /// Creates node `number` in the given zone, host and shard.
     fn node(number: u8, zone: u8, host: u8, shard: u8) -> Node {
         let mut id = [0; 20];
         id[0] = number;
@@ -172,14 +169,13 @@ mod tests {
         assert!(!without.contains(&9) && without.len() == 5, "{without:?}");
         let crowded = revised(&[1, 2, 3, 4, 5], &[]);
         assert!(crowded.iter().any(|number| *number > 6), "a zone had no voter: {crowded:?}");
-        assert_eq!(revised(&[1, 200], &[]).len(), 5, "who has left is forgotten");
+        assert_eq!(revised(&[1, 200], &[]).len(), 5, "removed nodes are dropped");
         assert_eq!(numbers(&revise_voters(&nodes[..2], &ids(&[1, 2, 3]), |_| true)).len(), 1);
         assert!(revise_voters(&[], &ids(&[1]), |_| true).is_empty());
     }
 
     proptest! {
-        /// Whatever comes and goes: an odd number of nodes that exist, alive as far
-        /// as possible, and the same again when nothing has changed since.
+        /// The result has the desired size, prefers live nodes, and is a fixed point.
         #[test]
         fn voters_settle(
             places in prop::collection::vec((0_u8..4, 0_u8..5, 0_u8..4, any::<bool>()), 1..12),

@@ -1,4 +1,4 @@
-//! The state machine: scenarios, refusals, and what holds after any history.
+//! Tests of the topology state machine: scenarios, rejections and invariants.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -63,7 +63,7 @@ fn forming_takes_the_plan_over_once() {
     assert_eq!(topology.node_by_raft_id(5), None);
     assert_eq!(topology.apply(Change::form(&plan)), Outcome::Unchanged);
     let other = Plan { cluster_id: crate::ClusterId::new([8; 20]), ..plan };
-    assert_eq!(told(&topology.apply(Change::form(&other))), "the cluster is formed already");
+    assert_eq!(told(&topology.apply(Change::form(&other))), "the cluster is already formed");
     let mut spoilt = nine_nodes();
     spoilt.nodes.clear();
     let refused = Topology::unformed().apply(Change::form(&spoilt));
@@ -82,18 +82,18 @@ fn only_a_newer_term_changes_the_leader() {
     assert_eq!(topology.apply(lead(1, 1, 1)), Outcome::Unchanged);
     assert_eq!(
         told(&topology.apply(lead(1, 1, 2))),
-        format!("node {} leads shard {} in term 2", node(4), shard(1))
+        format!("node {} is already the leader of shard {} in term 2", node(4), shard(1))
     );
     assert_eq!(epoch(topology.apply(lead(1, 4, 3))), Some(4), "nothing a client could see");
     assert_eq!(epoch(topology.apply(lead(1, 7, 4))), Some(5));
-    let led = topology.shard(shard(1)).expect("it is there");
+    let led = topology.shard(shard(1)).expect("the shard exists");
     assert_eq!((led.leader, led.term, led.config_epoch), (Some(node(7)), Term(4), Epoch(5)));
     assert_eq!(
         told(&topology.apply(lead(1, 2, 9))),
         format!("node {} is not a member of shard {}", node(2), shard(1))
     );
     topology.apply(Change::RemoveNode { node: node(7) });
-    let led = topology.shard(shard(1)).expect("it is there");
+    let led = topology.shard(shard(1)).expect("the shard exists");
     assert_eq!((led.leader, led.term), (None, Term(4)));
 }
 
@@ -106,14 +106,14 @@ fn nodes_and_shards_come_move_and_go() {
     twin[19] = 1;
     let twin = crate::NodeId::new(twin);
     let refused: [(Change, String); 8] = [
-        (Change::AddNode(new(50, 4)), format!("shard {} is not known", shard(4))),
-        (Change::AddNode(new(1, 1)), format!("node {} is in the cluster already", node(1))),
-        (Change::AddNode(new(50, 2)), format!("shard {} has had no leader yet", shard(2))),
-        (Change::AddShard(new(50, 1)), format!("shard {} is in the cluster already", shard(1))),
-        (Change::AddShard(new(1, 4)), format!("node {} is in the cluster already", node(1))),
+        (Change::AddNode(new(50, 4)), format!("unknown shard {}", shard(4))),
+        (Change::AddNode(new(1, 1)), format!("node {} is already in the cluster", node(1))),
+        (Change::AddNode(new(50, 2)), format!("shard {} has not elected its first leader", shard(2))),
+        (Change::AddShard(new(50, 1)), format!("shard {} is already in the cluster", shard(1))),
+        (Change::AddShard(new(1, 4)), format!("node {} is already in the cluster", node(1))),
         (
             Change::SetAddress { node: node(50), address: address("h", 1) },
-            format!("node {} is not known", node(50)),
+            format!("unknown node {}", node(50)),
         ),
         (
             Change::SetVoters { voters: vec![node(50)] },
@@ -121,7 +121,7 @@ fn nodes_and_shards_come_move_and_go() {
         ),
         (
             Change::AddNode(Node::new(twin, shard(1), address("h", 1))),
-            format!("nodes {} and {twin} start with the same 16 digits", node(1)),
+            format!("the IDs of nodes {} and {twin} start with the same 16 digits", node(1)),
         ),
     ];
     for (change, expected) in refused {
@@ -145,12 +145,12 @@ fn nodes_and_shards_come_move_and_go() {
         assert!(matches!(topology.apply(change.clone()), Outcome::Applied { .. }), "{change:?}");
     }
     assert!(!topology.voters().is_empty(), "others were chosen");
-    assert_eq!(topology.shard(shard(4)), None, "it went with its last node");
+    assert_eq!(topology.shard(shard(4)), None, "the shard is removed with its last node");
     let leave = Change::RemoveNode { node: node(50) };
     assert_eq!(topology.apply(leave), Outcome::Unchanged);
     assert!(topology.was_removed(node(50).raft_id()) && !topology.was_removed(node(1).raft_id()));
     let back = topology.apply(Change::AddNode(new(50, 1)));
-    assert!(told(&back).contains("was removed from the cluster for good"));
+    assert!(told(&back).contains("was permanently removed from the cluster"));
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn the_last_member_of_an_owner_stays() {
     topology.apply(Change::ReleaseSlots { shard: shard(2), slots: vec![range(5461, 10922)] });
     topology.apply(Change::RemoveNode { node: node(8) });
     let last = told(&topology.apply(Change::RemoveNode { node: node(9) }));
-    assert_eq!(last, format!("node {} is the only one of the cluster", node(9)));
+    assert_eq!(last, format!("node {} is the only node in the cluster", node(9)));
 }
 
 #[test]
@@ -184,9 +184,9 @@ fn slots_are_given_only_when_free() {
         shard: shard(number),
         slots: slots.into(),
     };
-    assert_eq!(told(&topology.apply(assign(2, &[]))), "no slots are given");
+    assert_eq!(told(&topology.apply(assign(2, &[]))), "no slots specified");
     let all_twice = [SlotRange::ALL, SlotRange::ALL];
-    assert_eq!(told(&topology.apply(assign(2, &all_twice))), "slots are given more than once");
+    assert_eq!(told(&topology.apply(assign(2, &all_twice))), "a slot is specified more than once");
     let taken = format!("slot 5 is owned by shard {}", shard(1));
     assert_eq!(told(&topology.apply(assign(2, &[range(5, 6)]))), taken);
     assert_eq!(topology.apply(assign(1, &[range(5, 6)])), Outcome::Unchanged);
@@ -208,7 +208,7 @@ fn a_migration_moves_its_slots_in_one_step() {
     let slots = [range(100, 199), range(50, 50), range(200, 299)];
     topology.apply(start(1, &slots, 1, 2));
     let moving = topology.migrations()[0].slots.clone();
-    assert_eq!(moving, [range(50, 50), range(100, 299)], "in order and joined");
+    assert_eq!(moving, [range(50, 50), range(100, 299)], "sorted and merged");
     assert_eq!(topology.apply(start(1, &slots, 1, 2)), Outcome::Unchanged, "a retry");
     let script = [
         (advance(1, moved(1)), "is in attempt 0"),
@@ -218,7 +218,7 @@ fn a_migration_moves_its_slots_in_one_step() {
         (advance(1, begin(2)), "Applied"),
         (advance(1, moved(1)), "is in attempt 2"),
         (advance(1, moved(2)), "Applied"),
-        (advance(1, cancel()), "is moved already"),
+        (advance(1, cancel()), "is already moved"),
         (start(2, &[range(100, 100)], 2, 1), "slot 100 is part of migration"),
         (settle(1, Side::Target), "Applied"),
         (settle(1, Side::Target), "Unchanged"),
@@ -226,7 +226,7 @@ fn a_migration_moves_its_slots_in_one_step() {
         (settle(1, Side::Source), "Unchanged"),
         (advance(1, moved(2)), "Unchanged"),
         (start(1, &slots, 1, 2), "Unchanged"),
-        (start(1, &slots, 2, 1), "exists and is another one"),
+        (start(1, &slots, 2, 1), "a different migration with ID"),
         (start(2, &[range(100, 100)], 2, 1), "Applied"),
     ];
     for (change, expected) in script {
@@ -254,14 +254,14 @@ fn a_cancelled_migration_leaves_everything_where_it_was() {
         });
         topology.apply(advance(1, cancel()));
         let refused = topology.apply(advance(1, moved(attempts)));
-        assert!(told(&refused).contains("is cancelled already"));
+        assert!(told(&refused).contains("is already cancelled"));
         assert_eq!(owner(&topology, 0), Some(shard(1)));
         assert_eq!(topology.epoch(), Epoch(3));
         assert_eq!(topology.migrations()[0].phase, Phase::Cancelled);
     }
 }
 
-/// A shard without a majority cannot clean up, and must not keep others from having the slots.
+/// A target without a quorum cannot clean up, and must not block other migrations of the slots.
 #[test]
 fn a_dead_target_does_not_bind_the_slots_of_a_cancelled_migration() {
     let mut topology = nine_node_topology();
@@ -294,13 +294,13 @@ fn migrations_that_make_no_sense_are_refused() {
     topology.apply(start(1, &[range(0, 9)], 1, 2));
     let table = [
         (start(2, &[range(20, 20)], 1, 1), "is both source and target"),
-        (start(2, &[range(20, 20)], 1, 5), "is not known"),
+        (start(2, &[range(20, 20)], 1, 5), "unknown shard"),
         (start(2, &[range(20, 20)], 2, 1), "slot 20 is not owned by shard"),
         (start(2, &[range(9, 20)], 1, 3), "slot 9 is part of migration"),
-        (start(2, &[], 1, 3), "no slots are given"),
-        (advance(2, begin(1)), "is not known"),
-        (Change::StartMigrations { orders: vec![], at_ms: 1 }, "no slots are given"),
-        (settle(2, Side::Source), "is not known"),
+        (start(2, &[], 1, 3), "no slots specified"),
+        (advance(2, begin(1)), "unknown migration"),
+        (Change::StartMigrations { orders: vec![], at_ms: 1 }, "no slots specified"),
+        (settle(2, Side::Source), "unknown migration"),
         (
             Change::ReleaseSlots { shard: shard(1), slots: vec![range(9, 9)] },
             "is part of migration",
@@ -335,14 +335,14 @@ fn functions_are_those_of_who_came_first() {
         Change::SetFunctions(Functions { version, origin: shard(origin), libraries })
     };
     let follow = |number, version| Change::FollowFunctions { shard: shard(number), version };
-    assert_eq!(told(&topology.apply(set(2, 1, "a"))), "the functions have number 0 now");
-    assert_eq!(told(&topology.apply(follow(1, 1))), "the functions have number 0 now");
-    assert!(told(&topology.apply(set(1, 9, "a"))).contains("is not known"));
+    assert_eq!(told(&topology.apply(set(2, 1, "a"))), "function version conflict: the current version is 0");
+    assert_eq!(told(&topology.apply(follow(1, 1))), "function version conflict: the current version is 0");
+    assert!(told(&topology.apply(set(1, 9, "a"))).contains("unknown shard"));
     assert_eq!(topology.apply(set(1, 1, "a")), Outcome::Applied { epoch: Epoch(3) });
-    // Who does not know whether that went through may say it again, and nobody else.
+    // An identical retry succeeds; any other change with the same version conflicts.
     assert_eq!(topology.apply(set(1, 1, "a")), Outcome::Unchanged);
-    assert_eq!(told(&topology.apply(set(1, 2, "a"))), "the functions have number 1 now");
-    assert_eq!(told(&topology.apply(set(1, 1, "b"))), "the functions have number 1 now");
+    assert_eq!(told(&topology.apply(set(1, 2, "a"))), "function version conflict: the current version is 1");
+    assert_eq!(told(&topology.apply(set(1, 1, "b"))), "function version conflict: the current version is 1");
     assert_eq!(topology.apply(follow(2, 1)), Outcome::Applied { epoch: Epoch(3) });
     assert_eq!(topology.apply(follow(2, 1)), Outcome::Unchanged);
     assert_eq!(topology.apply(set(2, 2, "b")), Outcome::Applied { epoch: Epoch(3) });
@@ -363,17 +363,17 @@ fn users_are_those_of_who_came_first() {
     let mut topology = nine_node_topology();
     assert_eq!(
         told(&topology.apply(users(2, &[("al", "on")], &[]))),
-        "the users have number 0 now"
+        "ACL version conflict: the current version is 0"
     );
     assert_eq!(
         topology.apply(users(1, &[("al", "on")], &[])),
         Outcome::Applied { epoch: Epoch(3) }
     );
-    // Who does not know whether that went through may say it again, and nobody else.
+    // An identical retry succeeds; any other change with the same version conflicts.
     assert_eq!(topology.apply(users(1, &[("al", "on")], &[])), Outcome::Unchanged);
     assert_eq!(
         told(&topology.apply(users(1, &[("al", "off")], &[]))),
-        "the users have number 1 now"
+        "ACL version conflict: the current version is 1"
     );
     topology.apply(users(2, &[("bo", "on")], &["al", "cy"]));
     let known = topology.users().expect("there are some");
@@ -389,7 +389,7 @@ fn there_are_no_more_users_than_a_snapshot_can_hold() {
     let half = "x".repeat(USERS_BYTES_MAX / 2);
     topology.apply(users(1, &[("al", &half)], &[]));
     let before = topology.clone();
-    assert!(told(&topology.apply(users(2, &[("bo", &half)], &[]))).contains("bytes together"));
+    assert!(told(&topology.apply(users(2, &[("bo", &half)], &[]))).contains("exceed the limit"));
     assert_eq!(topology, before);
     let names: Vec<String> = (0..=REMOVED_USERS_MAX).map(|number| format!("{number}")).collect();
     topology.apply(users(2, &[], &names.iter().map(String::as_str).collect::<Vec<_>>()));
@@ -397,7 +397,7 @@ fn there_are_no_more_users_than_a_snapshot_can_hold() {
     assert_eq!((removed.len(), &removed[0]), (REMOVED_USERS_MAX, &Text(b"1".into())));
 }
 
-/// Changes over few enough names that many of them fit.
+/// Generates changes over a small set of IDs, so that many of them are valid.
 pub(super) fn any_change() -> impl Strategy<Value = Change> {
     let shards = || (1_u8..=5).prop_map(shard);
     let nodes = || (1_u8..=11).prop_map(node);
@@ -455,10 +455,9 @@ pub(super) fn any_change() -> impl Strategy<Value = Change> {
 }
 
 proptest! {
-    /// After any history: what was refused or nothing new has left no trace,
-    /// the epoch and the terms never go back, no two shards share an epoch, a
-    /// replica that joins by snapshot in the middle ends up the same, and the
-    /// record is one that [`Topology::restore`] finds consistent.
+    /// For any sequence of changes: rejected and redundant changes have no effect, epochs and terms
+    /// are monotonic, config epochs are unique, a replica restored from a snapshot converges, and
+    /// [`Topology::restore`] accepts the result.
     #[test]
     fn any_history_is_followed_alike_by_all(
         changes in prop::collection::vec(any_change(), 0..60),

@@ -1,4 +1,4 @@
-//! Bytes: what is written is read back, and nothing else is.
+//! Tests of the change and snapshot encoding.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ fn versioned(json: &str) -> Vec<u8> {
     bytes
 }
 
-/// The bytes of a log are forever: this is how they look.
+/// Pins the on-disk format, which must stay readable.
 #[test]
 fn a_change_is_a_version_and_json() {
     let change = Change::SetLeader { shard: shard(1), node: node(2), term: Term(3) };
@@ -30,7 +30,7 @@ fn a_change_is_a_version_and_json() {
     assert!(matches!(Change::decode(&versioned(&newer)), Err(DecodeError::Json(_))));
 }
 
-/// A release is understood by its predecessor until somebody uses what is new.
+/// The previous release can read the output until a new feature is used.
 #[test]
 fn only_what_is_new_is_written_in_the_newest_format() {
     let mut topology = nine_node_topology();
@@ -98,12 +98,12 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
         (
             format!(r#""members":["{n1}","#),
             format!(r#""members":["{n1}","{n1}","#),
-            "a node has two shards",
+            "a node belongs to two shards",
         ),
         (
             format!(r#"{{"id":"{s2}","members""#),
             format!(r#"{{"id":"{s1}","members""#),
-            "a shard is there twice",
+            "duplicate shard",
         ),
         (
             r#""leader":null"#.into(),
@@ -115,11 +115,11 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
             r#""members":["#.into(),
             "a member is unknown, or a node has no shard",
         ),
-        (format!(r#""shard":"{s1}""#), format!(r#""shard":"{s2}""#), "a node is not where it says"),
+        (format!(r#""shard":"{s1}""#), format!(r#""shard":"{s2}""#), "a node is not a member of its own shard"),
         (
             r#""shards":["#.into(),
             format!(r#""removed":["{n1}"],"shards":["#),
-            "a node that has left is there",
+            "a removed node is still listed",
         ),
         (
             format!(r#""voters":["{n1}""#),
@@ -149,8 +149,7 @@ proptest! {
         prop_assert_eq!(Change::decode(&change.encode()), Ok(change));
     }
 
-    /// Junk is refused without a panic, and so is good input with one byte off
-    /// unless it still means something.
+    /// Random input is rejected without a panic.
     #[test]
     fn junk_never_panics(junk in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Change::decode(&junk);

@@ -1,4 +1,4 @@
-//! Scenarios and properties that span the modules.
+//! Scenario and property tests that span several modules.
 
 mod apply;
 mod codec;
@@ -67,7 +67,7 @@ fn nine_node_topology() -> Topology {
     topology
 }
 
-/// The text of a refusal, or what else happened.
+/// Returns the error message of a rejected change, or the debug form of any other outcome.
 fn told(outcome: &Outcome) -> alloc::string::String {
     match outcome {
         Outcome::Refused(refusal) => format!("{refusal}"),

@@ -1,4 +1,4 @@
-//! Every plan that is refused, and why.
+//! Tests of plan validation, serialization and encryption.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ fn refused(spoil: impl FnOnce(&mut Plan)) -> String {
     let mut plan = nine_nodes();
     assert_eq!(plan.validate(), Ok(all_on_one_host()));
     spoil(&mut plan);
-    plan.validate().expect_err("the plan was spoilt").to_string()
+    plan.validate().expect_err("the plan is invalid").to_string()
 }
 
 fn all_on_one_host() -> Vec<PlanWarning> {
@@ -38,7 +38,8 @@ fn every_spoilt_plan_is_refused_for_its_reason() {
         (
             refused(|plan| plan.nodes[1].host = "a b".into()),
             format!(
-                "node {}: a host has at most 255 visible ASCII characters, none of them ',' or '@'",
+                "node {}: a host must be at most 255 visible ASCII characters, excluding ',' \
+                 and '@'",
                 n(2)
             ),
         ),
@@ -51,7 +52,7 @@ fn every_spoilt_plan_is_refused_for_its_reason() {
         (refused(|plan| plan.shards[1].members.clear()), format!("shard {} has no members", s(2))),
         (
             refused(|plan| plan.shards[1].members = [node(2); 6].into()),
-            format!("shard {} has 6 members, and 5 are the most it may", s(2)),
+            format!("shard {} has 6 members; the maximum is 5", s(2)),
         ),
         (
             refused(|plan| plan.shards[1].members.push(node(200))),
@@ -59,7 +60,7 @@ fn every_spoilt_plan_is_refused_for_its_reason() {
         ),
         (
             refused(|plan| plan.shards[1].members.push(node(1))),
-            format!("shard {} has the member {}, which says it is in another shard", s(2), n(1)),
+            format!("shard {} has the member {}, which belongs to another shard", s(2), n(1)),
         ),
         (
             refused(|plan| plan.shards[1].members.push(node(2))),
@@ -71,19 +72,19 @@ fn every_spoilt_plan_is_refused_for_its_reason() {
         ),
         (
             refused(|plan| plan.shards[1].slots.push(range(7, 7))),
-            format!("slot 7 is given to shard {} and to shard {}", s(1), s(2)),
+            format!("slot 7 is assigned to both shard {} and shard {}", s(1), s(2)),
         ),
         (
             refused(|plan| plan.shards[1].slots[0] = range(5461, 10000)),
-            "922 slots are given to no shard, the first is 10001".into(),
+            "922 slots are not assigned to any shard, starting with slot 10001".into(),
         ),
         (
             refused(|plan| plan.topology_voters.clear()),
-            "the topology has 1 to 5 voters, not 0".into(),
+            "the topology group needs 1 to 5 voters, not 0".into(),
         ),
         (
             refused(|plan| plan.topology_voters.push(node(9))),
-            "the topology has 1 to 5 voters, not 6".into(),
+            "the topology group needs 1 to 5 voters, not 6".into(),
         ),
         (
             refused(|plan| plan.topology_voters[1] = node(200)),
@@ -95,7 +96,7 @@ fn every_spoilt_plan_is_refused_for_its_reason() {
         ),
         (
             refused(|plan| plan.topology_voters = vec![node(2)]),
-            format!("node {} comes first and so forms the topology: it must be a voter", n(1)),
+            format!("the first node, {}, bootstraps the topology group and must be a voter", n(1)),
         ),
     ];
     for (told, expected) in cases {
@@ -121,7 +122,7 @@ fn a_shard_of_two_is_accepted_with_a_warning() {
     let warnings = plan.validate().expect("two members are allowed");
     assert_eq!(
         warnings[0].to_string(),
-        format!("shard {} has 2 members and survives the loss of 0, as 1 would", shard(1))
+        format!("shard {} has 2 members and survives the loss of 0, no more than with 1", shard(1))
     );
 }
 
@@ -153,7 +154,7 @@ fn plans_are_read_and_written_as_the_tools_send_them() {
     assert!(error.contains("unknown field `busport`"), "{error}");
     let backwards = json.replace("[0,16383]", "[16383,0]");
     let error = Plan::from_json(backwards.as_bytes()).expect_err("it ends before it starts");
-    assert!(error.to_string().contains("a range starts before it ends"), "{error}");
+    assert!(error.to_string().contains("a range must not end before it starts"), "{error}");
 }
 
 #[test]
@@ -182,15 +183,15 @@ fn an_invitation_is_the_cluster_as_it_is_for_one_node() {
     };
     assert_eq!((founds(&topology, 50), founds(&topology, 60)), (false, true));
     topology.apply(lead(4, 60));
-    assert!(!founds(&topology, 60), "nothing that exists is founded again");
+    assert!(!founds(&topology, 60), "an existing shard is not bootstrapped again");
 
     let mut plan = invite(&topology, 60).expect("it is recorded");
     let mut refused = |spoil: fn(&mut crate::Guest)| {
         plan.guest.as_mut().map(spoil);
-        plan.validate().expect_err("it was spoilt").to_string()
+        plan.validate().expect_err("the invitation is invalid").to_string()
     };
     let odd = refused(|guest| guest.hash_seed = Secret("abc".into()));
-    assert_eq!(odd, "the hash seed of an invitation is 32 hexadecimal digits");
+    assert_eq!(odd, "the hash seed of an invitation must be 32 hexadecimal digits");
     assert!(refused(|guest| guest.node = node(99)).contains("which is not among its nodes"));
 }
 
@@ -200,7 +201,7 @@ fn a_sealed_plan_is_for_one_node() {
     let [mine, other] = [1, 2].map(|number| PlanKey::new([number; 32]));
     let sealed = plan.sealed(&mine.public(), [3; 32]).expect("it is a key");
     assert_eq!(mine.read(sealed.as_bytes()), Ok(plan.clone()));
-    assert_eq!(mine.read(plan.to_json().as_bytes()), Ok(plan.clone()), "an open one is read too");
+    assert_eq!(mine.read(plan.to_json().as_bytes()), Ok(plan.clone()), "plain JSON is accepted too");
     assert_eq!(other.read(sealed.as_bytes()), Err(PlanError::Sealed));
     let mut damaged = sealed.into_bytes();
     damaged[60] ^= 1;

@@ -1,4 +1,4 @@
-//! How nodes are spread over shards.
+//! Tests of node placement in a new cluster.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -64,8 +64,8 @@ fn doubled_nodes_are_refused() {
 }
 
 proptest! {
-    /// Whatever the hosts: the plan is valid, no host holds more members of a
-    /// shard than it must, and the voters are an odd number.
+    /// For any hosts, the plan is valid, no host has more members of a shard than necessary, and
+    /// the number of voters is odd.
     #[test]
     fn members_are_spread_as_well_as_the_hosts_allow(
         shard_count in 1_usize..20,

@@ -1,4 +1,4 @@
-//! Where commands are sent, above all while leaders change.
+//! Tests of command routing, especially during leader changes.
 
 use alloc::string::{String, ToString};
 
@@ -51,8 +51,8 @@ fn every_kind_of_node_and_connection() {
         ("leader, other slot, READONLY", 1, 12182, true, true, "MOVED 12182 10.0.0.1:7003"),
         ("follower, own slot", 4, 0, false, false, "MOVED 0 10.0.0.1:7001"),
         ("follower, own slot, READONLY", 4, 0, false, true, "local"),
-        ("leader of old, own slot", 1, 0, false, false, "unknown"),
-        ("stranger", 200, 0, true, true, "MOVED 0 10.0.0.1:7001"),
+        ("deposed leader, own slot", 1, 0, false, false, "unknown"),
+        ("non-member", 200, 0, true, true, "MOVED 0 10.0.0.1:7001"),
     ];
     for (name, myself, number, leads, readonly, expected) in table {
         assert_eq!(decide(&topology, &none, myself, number, leads, readonly), expected, "{name}");
@@ -76,11 +76,11 @@ fn the_newest_account_of_the_leader_counts() {
     let mut topology = led();
     let mut hints = LeaderHints::default();
     let ask = |topology: &Topology, hints: &LeaderHints| decide(topology, hints, 2, 0, true, false);
-    assert!(hints.note(shard(1), node(4), Term(4)), "it is the first that is heard");
+    assert!(hints.note(shard(1), node(4), Term(4)), "the first hint is accepted");
     assert_eq!(ask(&topology, &hints), "MOVED 0 10.0.0.1:7001", "the record is newer");
     assert!(hints.note(shard(1), node(4), Term(6)));
     assert_eq!(ask(&topology, &hints), "MOVED 0 10.0.0.1:7004");
-    assert!(!hints.note(shard(1), node(7), Term(5)), "old news");
+    assert!(!hints.note(shard(1), node(7), Term(5)), "the hint is stale");
     assert!(hints.lost(shard(1), Term(6)));
     assert_eq!(ask(&topology, &hints), "unknown");
     topology.apply(Change::SetLeader { shard: shard(1), node: node(7), term: Term(7) });
@@ -91,7 +91,7 @@ fn the_newest_account_of_the_leader_counts() {
     hints.note(shard(9), node(1), Term(1));
     topology.apply(Change::RemoveNode { node: node(90) });
     hints.retain_known(&topology);
-    assert!(hints.note(shard(9), node(1), Term(0)), "the gone shard is forgotten");
+    assert!(hints.note(shard(9), node(1), Term(0)), "hints for a removed shard are dropped");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn redirections_name_the_preferred_endpoint() {
 }
 
 proptest! {
-    /// Whatever is recorded and heard, a node never points at itself.
+    /// Holds for any combination of recorded leaders and hints.
     #[test]
     fn nobody_redirects_to_itself(
         recorded in prop::collection::vec((1_u8..=3, 1_u8..=9, 0_u64..9), 0..12),

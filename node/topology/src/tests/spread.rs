@@ -1,4 +1,4 @@
-//! How leaders are spread over machines.
+//! Tests of leader balancing across machines.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::{nodes, with_options};
 use crate::{Change, NodeId, Plan, Topology, better_leader};
 
-/// As many nodes on each of some machines, each shard with a member on every machine.
+/// Builds a topology in which each shard has one member on every machine.
 fn topology_on(machines: usize, nodes_per_machine: usize) -> Topology {
     let hosts = ["a", "b", "c", "d", "e"].into_iter().take(machines);
     let hosts: Vec<&str> =
@@ -24,7 +24,7 @@ fn machine(topology: &Topology, node: NodeId) -> String {
     topology.node(node).expect("it is a member").host.clone()
 }
 
-/// How many shards are led from each machine.
+/// Counts the leaders on each machine.
 fn counts(topology: &Topology, leaders: &[NodeId]) -> BTreeMap<String, usize> {
     let mut counts: BTreeMap<_, _> = topology.nodes().map(|node| (node.host.clone(), 0)).collect();
     for leader in leaders {
@@ -47,8 +47,8 @@ fn nothing_is_moved_while_a_leader_is_missing() {
 }
 
 proptest! {
-    /// From wherever leaders are, every step makes things more even, and in the end they are, as far
-    /// as machines are there.
+    /// From any initial placement, each transfer improves the balance, and the available machines
+    /// end up within one leader of each other.
     #[test]
     fn leaders_come_to_rest_evenly(
         machines in 2_usize..6,
@@ -72,7 +72,7 @@ proptest! {
         }
         let mut counts = counts(&topology, &leaders);
         if is_one_away {
-            // It may have any number that it had, but no more than the others.
+            // The unavailable machine gains no leaders and has at most one more than any other.
             let away = counts.remove("a").expect("it is a machine");
             prop_assert!(away <= counts.values().min().expect("there are more") + 1);
         }

@@ -1,21 +1,21 @@
-//! All events, in one place.
+//! The events that a node records.
 //!
-//! The names of variants and fields are what is written to the disk and shown in JSON: they are not
-//! changed, and fields that are added later are optional. Durations end in `_ms`.
+//! Variant and field names are stored on disk and shown in JSON, so they must not change, and new
+//! fields must be optional. Durations end in `_ms`.
 
 use std::fmt;
 
 use quoris_topology::{JobId, Node, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// A text that a client has given is cut to this, because only the number of events is bounded.
+/// Client-supplied text is truncated to this length, because only the number of events is bounded.
 const TEXT_CHARS_MAX: usize = 200;
 
-/// Something that an operator may want to know of later.
+/// An event in a node's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub enum Event {
-    /// This node serves clients.
+    /// This node has started serving clients.
     Started {
         /// The release that it runs.
         version: String,
@@ -25,115 +25,100 @@ pub enum Event {
         /// `shutdown`, `restart` or `failed`.
         reason: String,
     },
-    /// This node was elected, and answers for its shard.
+    /// This node was elected leader of its shard.
     LeaderElected {
-        /// It.
         node: Party,
-        /// Its shard.
         shard: ShardId,
-        /// The term that it was elected in.
         term: u64,
-        /// Since it had last heard of a leader before it, if it ever had.
+        /// Time since the node last heard from a previous leader, if it ever did.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         leaderless_ms: Option<u64>,
     },
-    /// A node does not answer.
+    /// A node has become unreachable.
     NodeLost {
-        /// Which.
         node: Party,
     },
-    /// It answers again.
+    /// A node is reachable again.
     NodeFound {
-        /// Which.
         node: Party,
-        /// Since it last answered, if it ever had.
+        /// Time since its previous response, if there was one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         silent_ms: Option<u64>,
     },
-    /// A cluster was formed.
+    /// A cluster was bootstrapped.
     ClusterFormed {
-        /// How many nodes it has.
         nodes: usize,
-        /// How many shards.
         shards: usize,
     },
-    /// A node is a member of the cluster now.
+    /// A node has joined the cluster.
     NodeJoined {
-        /// Which.
         node: Party,
-        /// The shard that it belongs to.
         shard: ShardId,
     },
-    /// A node is no member any more.
+    /// A node was removed from the cluster.
     NodeLeft {
-        /// Which.
         node: Party,
     },
-    /// A node is reached under another address.
+    /// A node's address has changed.
     NodeMoved {
-        /// Which, and where it is now.
+        /// The node, with its new address.
         node: Party,
-        /// Where it was.
+        /// The previous address.
         from: String,
     },
-    /// Slots have another owner.
+    /// The owner of slots has changed.
     SlotsMoved {
-        /// Which, as `0-99 200`.
+        /// Slot ranges, such as `0-99 200`.
         slots: String,
-        /// Their owner; none if they have lost theirs.
+        /// The new owner, or `None` if the slots are unassigned.
         to: Option<ShardId>,
     },
-    /// Slots begin to move, while their owner serves them.
+    /// A slot migration has started.
     MigrationBegun {
-        /// The name of the job.
         job: JobId,
-        /// Which, as `0-99 200`.
+        /// Slot ranges, such as `0-99 200`.
         slots: String,
-        /// Their owner.
+        /// The source shard.
         from: ShardId,
-        /// Who is to have them.
+        /// The target shard.
         to: ShardId,
     },
-    /// Slots are sent from their beginning again.
+    /// A slot migration has started another attempt.
     MigrationRepeated {
-        /// The name of the job.
         job: JobId,
-        /// How often they have been begun.
+        /// The attempt number, starting at 1.
         attempt: u32,
-        /// What came in between.
+        /// Why the previous attempt failed. May be empty.
         reason: String,
     },
-    /// Slots stay where they are after all.
+    /// A slot migration was canceled.
     MigrationCancelled {
-        /// The name of the job.
         job: JobId,
-        /// Which.
         slots: String,
     },
-    /// Somebody has changed a directive of this node.
+    /// A directive of this node was changed.
     ConfigChanged {
-        /// Its name.
         directive: String,
-        /// What it is now; passwords are left out.
+        /// The new value. Passwords are omitted.
         value: String,
     },
     /// This node has taken a snapshot of its shard.
     SnapshotTaken {
         /// The last index of the log in it.
         index: u64,
-        /// How long that took, if somebody has asked for it.
+        /// The duration, if the snapshot was requested by a command.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         took_ms: Option<u64>,
     },
-    /// This node could not take a snapshot that somebody has asked for.
+    /// A requested snapshot has failed.
     SnapshotFailed,
-    /// Replicas of this node's shard have compared their states, and some differ.
+    /// Verification found that replicas of this node's shard have diverged.
     ReplicasDiffer {
-        /// The entry as of which they did.
+        /// The log index at which the states were compared.
         index: u64,
-        /// Those that differ from the majority.
+        /// The replicas that differ from the majority.
         wrong: Vec<Party>,
-        /// Those that differ where there is no majority.
+        /// The replicas that differ from each other if no majority agrees.
         at_odds: Vec<Party>,
     },
     /// A cluster expects a member at the address of this standalone node, which stopped serving.
@@ -164,37 +149,34 @@ pub enum Event {
         /// `topology`, or the ID of the shard.
         group: String,
     },
-    /// There were more events than could be noted.
+    /// Events were dropped because the queue was full.
     EventsLost {
-        /// How many.
         count: u64,
     },
 }
 
-/// A node in an event.
+/// Identifies a node in an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
-    /// Its id.
     pub id: String,
-    /// Where clients reached it then.
+    /// The node's client address at the time of the event.
     pub address: String,
 }
 
 impl Party {
-    /// The node as the topology knows it.
     pub fn of(node: &Node) -> Self {
         Party { id: node.id.to_string(), address: format!("{}:{}", node.host, node.port) }
     }
 }
 
 impl Event {
-    /// [`Event::ConfigChanged`] with a value of any length.
+    /// Builds an [`Event::ConfigChanged`], truncating a long value.
     pub fn config_changed(directive: &str, value: &str) -> Self {
         let value = value.chars().take(TEXT_CHARS_MAX).collect();
         Event::ConfigChanged { directive: directive.to_owned(), value }
     }
 
-    /// Whether other nodes see the same and note it as well.
+    /// Whether other nodes also observe and record this event.
     pub fn is_seen_by_all(&self) -> bool {
         match self {
             Event::NodeLost { .. }
@@ -230,7 +212,7 @@ impl fmt::Display for Party {
     }
 }
 
-/// The line that a person reads.
+/// Formats the event as one human-readable line.
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -245,9 +227,9 @@ impl fmt::Display for Event {
                 let after = |ms| write!(f, ", after {ms} ms without a leader");
                 leaderless_ms.map_or(Ok(()), after)
             }
-            Event::NodeLost { node } => write!(f, "{node} does not answer"),
+            Event::NodeLost { node } => write!(f, "{node} is unreachable"),
             Event::NodeFound { node, silent_ms } => {
-                write!(f, "{node} answers again")?;
+                write!(f, "{node} is reachable again")?;
                 silent_ms.map_or(Ok(()), |ms| write!(f, ", after {ms} ms"))
             }
             Event::ClusterFormed { nodes, shards } => {
@@ -255,21 +237,21 @@ impl fmt::Display for Event {
             }
             Event::NodeJoined { node, shard } => write!(f, "{node} joined shard {}", short(*shard)),
             Event::NodeLeft { node } => write!(f, "{node} left the cluster"),
-            Event::NodeMoved { node, from } => write!(f, "{from} is reached at {node} now"),
+            Event::NodeMoved { node, from } => write!(f, "{from} changed its address to {node}"),
             Event::SlotsMoved { slots, to: Some(to) } => {
                 write!(f, "slots {slots} belong to shard {} now", short(*to))
             }
             Event::SlotsMoved { slots, to: None } => write!(f, "slots {slots} have no owner now"),
             Event::MigrationBegun { job, slots, from, to } => {
                 let (from, to) = (short(*from), short(*to));
-                write!(f, "slots {slots} begin to move from shard {from} to {to}, as job {job}")
+                write!(f, "migration of slots {slots} from shard {from} to {to} started as job {job}")
             }
             Event::MigrationRepeated { job, attempt, reason } => {
-                write!(f, "job {job} is in attempt {attempt}")?;
+                write!(f, "migration job {job} started attempt {attempt}")?;
                 if reason.is_empty() { Ok(()) } else { write!(f, ": {reason}") }
             }
             Event::MigrationCancelled { job, slots } => {
-                write!(f, "slots {slots} stay where they are: job {job} was cancelled")
+                write!(f, "migration of slots {slots} was canceled (job {job})")
             }
             Event::ConfigChanged { directive, value } => write!(f, "{directive} set to '{value}'"),
             Event::SnapshotTaken { index, took_ms } => {
@@ -302,12 +284,12 @@ impl fmt::Display for Event {
                 write!(f, "stopped voting in group {group:.8} after losing state: {reason}")
             }
             Event::CaughtUp { group } => write!(f, "caught up; voting in group {group:.8} again"),
-            Event::EventsLost { count } => write!(f, "{count} events were not noted"),
+            Event::EventsLost { count } => write!(f, "{count} events were dropped"),
         }
     }
 }
 
-/// As much of a shard's name as tells it from the others.
+/// The first eight digits of a shard id.
 fn short(shard: ShardId) -> String {
     shard.to_string().chars().take(8).collect()
 }
@@ -351,7 +333,7 @@ mod tests {
             ),
             (
                 Event::NodeLost { node: node() },
-                "10.0.0.1:6379 does not answer",
+                "10.0.0.1:6379 is unreachable",
                 format!(r#"{{"event":"node-lost","node":{node_json}}}"#),
             ),
             (

@@ -1,10 +1,10 @@
-//! Keeps the journal on a thread of its own.
+//! Writes the event log on a background thread.
 //!
-//! The node thread only ever puts something into a queue. When the queue is full because the disk is
-//! slow, events are counted instead, and the count is noted once there is room.
+//! The node thread only enqueues messages. If the queue is full because the disk is slow, events
+//! are dropped and counted, and the count is recorded once there is room.
 //!
-//! The database is a thing that may break at any time, by an error or by a panic. Then it is set
-//! aside and another one begun, a few times at most.
+//! The database may fail at any time, with an error or a panic. It is then set aside and a new one
+//! is created, up to [`OPEN_ATTEMPTS_MAX`] times.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -23,27 +23,26 @@ use super::sample::SPANS;
 use super::{Event, Journal, Query, Record, Sample, Unreadable, What};
 use crate::Clock;
 
-/// What may wait for the thread, also while the database is being opened.
+/// Capacity of the queue, which also buffers events until the database is open.
 const WAITING_MAX: usize = 256;
-/// So many events are kept: years of a quiet cluster.
+/// Number of events retained, enough for years on a quiet cluster.
 const EVENTS_MAX: usize = 20_000;
-/// How often a journal is begun in the life of a process.
+/// How many databases are tried before the event log is disabled.
 const BEGINNINGS_MAX: u32 = 3;
-/// How long a process that ends waits for the last events to be written.
+/// How long a shutdown waits for the queued events to be written.
 const FAREWELL: Duration = Duration::from_secs(2);
-/// How long somebody who looks back waits.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// A journal on the disk.
+/// An [`EventLog`] stored on disk.
 pub struct Keeper {
     dir: PathBuf,
     clock: Rc<dyn Clock>,
     queue: Option<SyncSender<Message>>,
-    /// The other end of the queue, until the thread has it.
+    /// The receiving end of the queue, until the thread takes it.
     messages: Cell<Option<Receiver<Message>>>,
     /// Disconnected when the thread has ended.
     ended: Cell<Option<Receiver<()>>>,
-    /// Events that there was no room for.
+    /// Number of dropped events that have not been reported yet.
     lost: Cell<u64>,
 }
 
@@ -54,7 +53,7 @@ enum Message {
 }
 
 impl Keeper {
-    /// The journal in the directory `dir`, which is left alone until [`Journal::open`].
+    /// Creates a writer for `dir`, which is not accessed until [`EventLog::open`].
     pub fn new(dir: PathBuf, clock: Rc<dyn Clock>) -> Self {
         let (queue, messages) = sync_channel(WAITING_MAX);
         Keeper {
@@ -67,9 +66,9 @@ impl Keeper {
         }
     }
 
-    /// Whether there was room.
+    /// Returns false if the message could not be queued.
     fn send(&self, message: Message) -> bool {
-        let queue = self.queue.as_ref().expect("it is there until the end");
+        let queue = self.queue.as_ref().expect("the queue is open until drop");
         queue.try_send(message).is_ok()
     }
 }
@@ -89,7 +88,7 @@ impl Journal for Keeper {
     }
 
     fn sample(&self, sample: Sample) {
-        // One that is missing is missed by nobody.
+        // Dropped samples are not counted.
         let _ = self.send(Message::Sample(self.clock.unix_ms(), sample));
     }
 
@@ -97,7 +96,7 @@ impl Journal for Keeper {
         true
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this thread's home")]
+    #[expect(clippy::disallowed_methods, reason = "the event log thread is spawned here")]
     fn open(&self) {
         let Some(messages) = self.messages.take() else { return };
         let (alive, ended) = sync_channel(0);
@@ -109,7 +108,7 @@ impl Journal for Keeper {
         });
         match started {
             Ok(_) => self.ended.set(Some(ended)),
-            Err(error) => tracing::warn!("no journal is kept: cannot start its thread: {error}"),
+            Err(error) => tracing::warn!(%error, "event log disabled: failed to start its thread"),
         }
     }
 
@@ -131,14 +130,14 @@ impl Drop for Keeper {
         if let Some(ended) = self.ended.take()
             && ended.recv_timeout(FAREWELL) == Err(RecvTimeoutError::Timeout)
         {
-            tracing::warn!("{}: the last events are not written yet", self.dir.display());
+            tracing::warn!(dir = %self.dir.display(), "timed out writing the last events");
         }
     }
 }
 
-/// Keeps a journal until the queue ends, or until it has failed too often.
+/// Serves the queue until it is closed or the database has failed too often.
 fn keep(dir: &Path, messages: Receiver<Message>) {
-    // What has panicked keeps its share of everything.
+    // Shared, because a thread that panics never releases what it owns.
     let messages = Arc::new(Mutex::new(messages));
     for _ in 0..BEGINNINGS_MAX {
         let (place, queue) = (dir.to_owned(), Arc::clone(&messages));
@@ -146,38 +145,35 @@ fn keep(dir: &Path, messages: Receiver<Message>) {
             Ok(Ok(())) => return,
             Ok(Err(JournalError::Database { source, .. })) => source.to_string(),
             Ok(Err(error @ JournalError::Io { .. })) => {
-                tracing::warn!("no journal is kept: {error}");
+                tracing::warn!(%error, "event log disabled");
                 return;
             }
             Err(panic) => panic.to_string(),
         };
         match storage::Journal::set_aside(dir) {
-            Ok(old) => tracing::warn!(
-                "{}: the journal cannot be read ({problem}); it is set aside, and another begun",
-                old.display()
-            ),
+            Ok(old) => tracing::warn!(path = %old.display(), error = %problem, "the event log is unreadable and was set aside; starting a new one"),
             Err(error) => {
-                tracing::warn!("no journal is kept: {error}");
+                tracing::warn!(%error, "event log disabled");
                 return;
             }
         }
     }
-    tracing::warn!("{}: no journal is kept until the next start", dir.display());
+    tracing::warn!(dir = %dir.display(), "event log disabled until the next start");
 }
 
-/// What is open.
+/// The open database and its series.
 struct Records {
     journal: storage::Journal,
     events: Series,
     samples: [Series; SPANS.len()],
-    /// Samples that will become one of the next longer span.
+    /// Samples that are waiting to be averaged, per resolution.
     gathered: [Vec<Sample>; SPANS.len()],
 }
 
 fn serve(dir: &Path, messages: &Mutex<Receiver<Message>>) -> Result<(), JournalError> {
     let mut records = Records::open(dir)?;
     loop {
-        // Nobody panics while it waits, and only one waits at a time.
+        // The lock is held only during `recv`, which cannot panic.
         let next = messages.lock().unwrap_or_else(PoisonError::into_inner).recv();
         match next {
             Ok(Message::Event(at_ms, event)) => {
@@ -186,7 +182,7 @@ fn serve(dir: &Path, messages: &Mutex<Receiver<Message>>) -> Result<(), JournalE
             }
             Ok(Message::Sample(at_ms, sample)) => records.take(at_ms, sample)?,
             Ok(Message::Read(query, answer)) => {
-                // Whoever asked may have gone.
+                // The reader may have timed out.
                 let _ = answer.send(records.look(query)?);
             }
             Err(_) => return records.journal.flush(),
@@ -195,7 +191,7 @@ fn serve(dir: &Path, messages: &Mutex<Receiver<Message>>) -> Result<(), JournalE
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("it has only strings for keys")
+    serde_json::to_vec(value).expect("all map keys are strings")
 }
 
 impl Records {
@@ -229,7 +225,7 @@ impl Records {
         Ok(found.into_iter().map(|(id, json)| Record { id, json: text(json) }).collect())
     }
 
-    /// The finest that there are of each time.
+    /// Returns samples at the finest resolution available for each period.
     fn look_at_samples(&self, query: Query) -> Result<storage::Records, JournalError> {
         let mut found = storage::Records::new();
         for series in &self.samples {

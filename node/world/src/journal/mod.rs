@@ -1,18 +1,18 @@
-//! What an operator wants to look back on: events of the cluster, and samples of the main metrics.
+//! The event log: a node's history of cluster events and metric samples, for operators.
 //!
-//! Nothing here is needed in order to be correct, so it must never be in anybody's way. The node
-//! thread hands events to a bounded queue and goes on; a thread of its own keeps them in a database
-//! ([`keeper`]), which is opened once the node serves clients, and begun anew if it is damaged.
-//! Under simulation there is no such thread and nothing is kept ([`NoJournal`]).
+//! Correctness does not depend on it, so it must never block the node. The node thread puts events
+//! into a bounded queue, and a background thread writes them to a database ([`EventLogWriter`]).
+//! The database is opened once the node serves clients, and is replaced if it is corrupt. The
+//! simulation has no such thread and stores nothing ([`NoopEventLog`]).
 //!
-//! To have something remembered, add a variant to [`Event`] and call
+//! To record a new kind of event, add a variant to [`Event`] and call
 //!
 //! ```ignore
-//! shared.journal.note(Event::SnapshotTaken { index, took_ms });
+//! shard.event_log.record(Event::SnapshotTaken { index, took_ms });
 //! ```
 //!
-//! where it happens, on every node that sees it. `CLUSTER EVENTS` and `cluster-cli log events` show
-//! it from then on. Who it happened to is part of the event; when, and who noted it, is not.
+//! on every node that observes it. `CLUSTER EVENTS` and `cluster-cli log events` then show it. The
+//! event names the affected node or shard, but not the time or the recording node.
 
 mod event;
 mod keeper;
@@ -25,36 +25,35 @@ pub use self::event::{Event, Party};
 pub use self::keeper::Keeper;
 pub use self::sample::{PERIOD as SAMPLE_PERIOD, Sample};
 
-/// Remembers what happens. Lives on the node's thread.
+/// Records events and metric samples. Confined to the node thread.
 pub trait Journal {
-    /// Remembers an event. Never waits; if there is no room, it is counted and forgotten.
+    /// Records an event without blocking. If the queue is full, the event is dropped and counted.
     fn note(&self, event: Event);
 
-    /// Remembers a sample of the metrics, on the same terms.
+    /// Records a metric sample without blocking. If the queue is full, the sample is dropped.
     fn sample(&self, sample: Sample);
 
-    /// Whether anything is remembered.
+    /// Whether this implementation stores anything.
     fn is_kept(&self) -> bool;
 
-    /// The node serves clients: there is time now to open what is kept.
+    /// Opens the storage. Called once the node serves clients, so that it does not delay startup.
     fn open(&self);
 
-    /// Looks back.
+    /// Returns the matching records, oldest first.
     fn read(&self, query: Query) -> LocalBoxFuture<'static, Result<Vec<Record>, Unreadable>>;
 }
 
-/// What is looked for.
+/// Selects records of the event log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Query {
-    /// Events or samples.
     pub what: What,
-    /// Nothing older than this, in milliseconds since the Unix epoch.
+    /// The earliest timestamp, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// No more than this; the newest count.
+    /// Maximum number of records. The newest are returned.
     pub count: usize,
 }
 
-/// What a journal holds.
+/// The kind of records to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
     /// Records are [events](Event).
@@ -63,20 +62,20 @@ pub enum What {
     Samples,
 }
 
-/// Something that was remembered, oldest first in an answer.
+/// A stored event or sample.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// When, and which of that millisecond.
     pub id: RecordId,
-    /// What, in JSON. It may come from a later release, which knows other events.
+    /// The event or sample as JSON. A later release may have written an event that this one does
+    /// not know.
     pub json: String,
 }
 
-/// The journal cannot be read now: it is being opened, or has failed.
+/// The event log is unavailable, because it is still opening, is overloaded or has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unreadable;
 
-/// Remembers nothing.
+/// An event log that discards everything.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoJournal;
 

@@ -1,21 +1,22 @@
-//! Samples of the main metrics: every ten seconds for an hour, the means of minutes for a day, of
-//! ten minutes for a week.
+//! Metric samples, retained at 10-second resolution for an hour, as 1-minute means for a day, and
+//! as 10-minute means for a week.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Between two samples.
+/// The sampling interval.
 pub const PERIOD: Duration = Duration::from_secs(10);
 
-/// So many samples of one span make one of the next, and so many of each are kept.
+/// The resolutions, from finest to coarsest.
 pub(super) const SPANS: [Span; 3] = [
     Span { name: "samples-10s", of: 1, kept: 360 },
     Span { name: "samples-1m", of: 6, kept: 24 * 60 },
     Span { name: "samples-10m", of: 10, kept: 7 * 24 * 6 },
 ];
 
-/// How long the time is that a sample stands for.
+/// A series of samples. Each is the mean of `factor` samples of the previous resolution, and `kept`
+/// are retained.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pub(super) name: &'static str,
@@ -33,7 +34,7 @@ macro_rules! sample {
         }
 
         impl Sample {
-            /// The means, rounded to the nearest. Of none, zeros.
+            /// Returns the means, rounded to the nearest integer. All zero for an empty slice.
             pub(super) fn mean(samples: &[Sample]) -> Sample {
                 let count = (samples.len() as u64).max(1);
                 Sample {
@@ -57,19 +58,19 @@ sample! {
     keys,
     /// Connected clients.
     clients,
-    /// Entries of the shard's log: on a leader, what its slowest follower is behind; on a follower,
-    /// what is committed and not applied yet.
+    /// Replication lag in entries: on a leader, that of its slowest follower; on a follower, the
+    /// entries that are committed but not applied.
     lag_entries,
-    /// Reads per second that have found their key.
+    /// Keyspace hits per second.
     hits_per_second,
-    /// Reads per second that have not.
+    /// Keyspace misses per second.
     misses_per_second,
     /// Median time from the arrival of a command to its reply, in nanoseconds. For writes this includes
     /// the wait for the commit.
     latency_p50_ns,
-    /// The same for 99 of 100.
+    /// The 99th percentile of the same latency.
     latency_p99_ns,
-    /// The same for 999 of 1,000.
+    /// The 99.9th percentile of the same latency.
     latency_p999_ns,
 }
 

@@ -40,7 +40,8 @@ fn import_follows_topology_changes(product: Product) {
         let (mut writes, mut rng) = (Writes::new(seed), Rng::new(seed));
         let tags = ["classic", "atomic", "flushed"];
         tags.iter().for_each(|tag| writes.round(old.at(0), tag, false));
-        // With `--replace` the tool scans instead of loading a file, and tracks the keys that it has written.
+        // With `--replace`, cluster-cli scans instead of loading an RDB file, and tracks the keys
+        // that it has written.
         let options: &[&str] = if rng.below(2) == 0 { &[] } else { &["--replace", "--yes"] };
         let mut import = Tool::start("import", old.at(0), new.nodes[0].address(), options);
         import.until_following();
@@ -114,7 +115,7 @@ fn every_write_is_imported_as_a_replica_and_by_tracking() {
 fn cut_over_includes_a_master_that_had_no_slots() {
     let (old, new) = (OldCluster::start(Product::Redis8, 3), Cluster::start(1, 1, &STEADY));
     ok(old.at(0), "SET kept 1");
-    // The tool waits for its first file until the slot has moved.
+    // The import waits for its first RDB file until the slot has moved.
     ok(old.at(0), "CONFIG SET repl-diskless-sync-delay 1000");
     let import = Tool::start("import", old.at(0), new.nodes[0].address(), &["--cut-over"]);
     until_info(old.at(0), "connected_slaves:1");

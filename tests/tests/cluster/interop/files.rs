@@ -134,8 +134,8 @@ fn only_a_truncated_tail_is_dropped_and_only_if_allowed() {
         let files = [("appendonly.aof", &[&whole, tail].concat()[..])];
         let node = start(&files, &[]);
         assert_eq!(["EXISTS a", "EXISTS b"].map(|line| say(node.address(), line)), ["1", "0"]);
-        assert!(node.log().contains("cut short"), "{}", node.log());
-        assert_refused(&files, &["--aof-load-truncated", "no"], "it ends in a write");
+        assert!(node.log().contains("truncated write"), "{}", node.log());
+        assert_refused(&files, &["--aof-load-truncated", "no"], "ends in the middle of a write");
     }
 }
 

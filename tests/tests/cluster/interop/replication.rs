@@ -22,7 +22,7 @@ fn until_caught_up(node: &Node, master: SocketAddr) {
     let end: u64 = info(master, "master_repl_offset").unwrap();
     wait::until("the node has caught up", || {
         let problem = info::<String>(node.address(), "quoris_master_link_problem");
-        assert!(!node.log().contains("cannot be followed"), "{problem:?}");
+        assert!(!node.log().contains("replication stopped"), "{problem:?}");
         let is_up = info::<String>(node.address(), "master_link_status")? == "up";
         (is_up && info::<u64>(node.address(), "slave_repl_offset")? >= end).then_some(())
     });

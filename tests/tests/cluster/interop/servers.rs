@@ -208,7 +208,7 @@ impl Tool {
     pub fn until_following(&mut self) {
         wait::until("the tool follows", || {
             assert!(self.process.try_wait().unwrap().is_none(), "{}", self.output());
-            self.output().contains("following").then_some(())
+            self.output().contains("replicating").then_some(())
         });
     }
 

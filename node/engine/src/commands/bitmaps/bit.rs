@@ -1,4 +1,4 @@
-//! Single bits.
+//! `SETBIT` and `GETBIT`.
 
 use quoris_resp::Writer;
 
@@ -19,7 +19,7 @@ pub(super) const SETBIT: Command = Command {
         "setbit",
         Group::Bitmap,
         "2.2.0",
-        "Sets or clears a bit of a string, and returns what it was.",
+        "Sets or clears a bit of a string and returns its previous value.",
     )
     .args(&[key("key").access(KeyAccess::UPDATE), integer("offset"), integer("value")])
     .flags(Flags::DENYOOM)
@@ -69,7 +69,7 @@ fn getbit(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// The byte in which a bit is, and the bit alone.
+/// Returns the byte index and bit mask for a bit offset.
 fn place(offset: u64) -> (usize, u8) {
     ((offset / 8) as usize, 0x80 >> (offset % 8))
 }

@@ -1,4 +1,4 @@
-//! Combining whole strings bit by bit.
+//! `BITOP`: bitwise operations between strings.
 
 use alloc::vec::Vec;
 
@@ -20,7 +20,7 @@ pub(super) const BITOP: Command = Command {
         "bitop",
         Group::Bitmap,
         "2.6.0",
-        "Combines strings bit by bit and stores the result.",
+        "Performs a bitwise operation on strings and stores the result.",
     )
     .args(&[
         one_of(
@@ -63,7 +63,8 @@ fn bitop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let destination = cx.key(&args, 2);
     if len > 0 {
         cx.put(&destination, Value::String(StringValue::Bytes(result)), Expiry::Clear);
-        // Not for its length, but because a result is kept as bytes that were changed in place.
+        // The length is already right. This call gives the result the encoding of a string modified
+        // in place.
         cx.grow_string(&destination, len)?;
         cx.changed(&destination, EventClass::String, "set");
     } else if cx.remove(&destination) {

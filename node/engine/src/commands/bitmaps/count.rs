@@ -1,4 +1,4 @@
-//! Counting and finding bits.
+//! `BITCOUNT` and `BITPOS`.
 
 use quoris_resp::Writer;
 
@@ -13,7 +13,7 @@ use crate::spec::{Group, Spec, block, integer, key, one_of, token};
 
 /// BITCOUNT key [start [end [BYTE | BIT]]]
 ///
-/// Valkey 8.1 lets the end be left out.
+/// As in Valkey 8.1, `end` is optional.
 pub(super) const BITCOUNT: Command = Command {
     spec: Spec::new("bitcount", Group::Bitmap, "2.6.0", "Counts the set bits of a string.")
         .args(&[
@@ -35,7 +35,7 @@ pub(super) const BITCOUNT: Command = Command {
             )
             .optional(),
         ])
-        .differs("The end may be left out, as in Valkey 8.1.")
+        .differs("`end` is optional, as in Valkey 8.1.")
         .complexity("O(N)"),
     run: Run::Read(bitcount),
 };
@@ -46,7 +46,7 @@ pub(super) const BITPOS: Command = Command {
         "bitpos",
         Group::Bitmap,
         "2.8.7",
-        "Finds the first bit of a string that is set, or clear.",
+        "Returns the position of the first set or clear bit in a string.",
     )
     .args(&[
         key("key"),
@@ -85,7 +85,8 @@ fn bitcount(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
         _ => return Err(SYNTAX),
     };
     let string = cx.string(&cx.key(&args, 1))?.unwrap_or(StringRef::Bytes(b""));
-    // Two negative ends in the wrong order stay empty, even if both are before the first byte.
+    // Negative bounds in reverse order give an empty range, even if both are clamped to the first
+    // byte.
     let crossed = start < 0 && end < 0 && start > end;
     let count = string.with_bytes(|bytes| {
         let bits = range::bits(start, end, unit, bytes.len());
@@ -113,7 +114,7 @@ fn bitpos(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     };
     let found = string.with_bytes(|bytes| {
         let bits = range::bits(start, end.unwrap_or(-1), unit, bytes.len());
-        // Behind the string there are zeros, unless the client said where to stop.
+        // Without an explicit end, the string counts as padded with zeros.
         let behind = !set && end.is_none() && !bits.is_empty();
         words::find_in(bytes, bits.clone(), set).or(behind.then_some(bits.end))
     });

@@ -1,4 +1,4 @@
-//! Integers of any width at any bit of a string, and what becomes of values that do not fit.
+//! Bitfield arithmetic: integers of any width at any bit offset, with overflow handling.
 
 /// An integer of `bits` bits (1 to 64, unsigned up to 63) that begins at bit `offset`.
 #[derive(Clone, Copy, Debug)]
@@ -8,18 +8,18 @@ pub(super) struct Field {
     pub offset: u64,
 }
 
-/// What to do with a value that does not fit.
+/// The `OVERFLOW` mode of `BITFIELD`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overflow {
     /// Keep the low bits.
     Wrap,
-    /// Take the nearest value that fits.
+    /// Clamp to the field's range.
     Saturate,
-    /// Change nothing.
+    /// Leave the field unchanged.
     Fail,
 }
 
-/// How to change a field.
+/// A write to a field.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
     Set(i64),
@@ -27,15 +27,15 @@ pub(super) enum Change {
 }
 
 impl Field {
-    /// How many bytes a string needs to hold it.
+    /// Returns the string length in bytes needed to hold the field.
     pub fn end_byte(self) -> usize {
         ((self.offset + u64::from(self.bits) - 1) / 8) as usize + 1
     }
 
-    /// The value; what is behind the end of the bytes is zero.
+    /// Reads the field. Bits beyond the end of `bytes` are zero.
     pub fn load(self, bytes: &[u8]) -> i64 {
         let (window, _) = self.window(bytes);
-        // The field moves to the top, and back down with its sign.
+        // Shift the field to the top, then back down to extend its sign.
         let top = window << (self.offset % 8);
         if self.signed {
             (top.cast_signed() >> (128 - self.bits)) as i64
@@ -44,7 +44,7 @@ impl Field {
         }
     }
 
-    /// Stores the low bits of a value; the bytes are long enough.
+    /// Writes the low bits of `value`. `bytes` must be at least [`Self::end_byte`] long.
     pub fn store(self, bytes: &mut [u8], value: i64) {
         let (window, first) = self.window(bytes);
         let shift = 128 - self.bits - (self.offset % 8) as u32;
@@ -54,7 +54,7 @@ impl Field {
         bytes[first..end].copy_from_slice(&changed.to_be_bytes()[..end - first]);
     }
 
-    /// The bytes that hold the field, at the top of a wide integer, and the first one's index.
+    /// Returns the field's bytes, left-aligned in a `u128`, and the index of the first one.
     fn window(self, bytes: &[u8]) -> (u128, usize) {
         let first = (self.offset / 8) as usize;
         let there = bytes.get(first..self.end_byte().min(bytes.len())).unwrap_or(&[]);
@@ -63,17 +63,17 @@ impl Field {
         (u128::from_be_bytes(window), first)
     }
 
-    /// The value that a change leads to, or `None` if it must not happen.
+    /// Returns the field's new value, or `None` on overflow in `FAIL` mode.
     pub fn change(self, old: i64, change: Change, overflow: Overflow) -> Option<i64> {
         let (least, greatest) = self.limits();
         let (wanted, set) = match change {
-            // A negative number for an unsigned field counts as a huge one.
+            // A negative value for an unsigned field is reinterpreted as a large `u64`.
             Change::Set(value) if !self.signed => (i128::from(value as u64), true),
             Change::Set(value) => (i128::from(value), true),
             Change::Increment(by) => (i128::from(old) + i128::from(by), false),
         };
-        // Redis computes the distance to the greatest value in 64 bits. Where that overflows, a
-        // number far below the least value counts as too great.
+        // Redis computes the distance to the maximum in 64 bits. When that overflows, a value far
+        // below the minimum is treated as too large.
         let far_below = set && self.bits < 64 && greatest - wanted > i128::from(i64::MAX);
         match overflow {
             _ if (least..=greatest).contains(&wanted) => Some(wanted as i64),
@@ -84,7 +84,7 @@ impl Field {
         }
     }
 
-    /// The low bits of a value, with the sign that the highest of them means.
+    /// Truncates a value to the field's width, with sign extension for signed fields.
     fn wrap(self, value: i128) -> i64 {
         let top = (value as u128) << (128 - self.bits);
         let field = Field { offset: 0, ..self };

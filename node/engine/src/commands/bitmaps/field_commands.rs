@@ -1,4 +1,4 @@
-//! Reading and changing integers inside strings.
+//! `BITFIELD` and `BITFIELD_RO`.
 
 use alloc::vec::Vec;
 
@@ -23,7 +23,7 @@ pub(super) const BITFIELD: Command = Command {
         "bitfield",
         Group::Bitmap,
         "3.2.0",
-        "Reads and changes integers of any width inside a string.",
+        "Reads and writes integer fields of any width in a string.",
     )
     .args(&[
         key("key").access(KeyAccess::UPDATE),
@@ -74,7 +74,7 @@ pub(super) const BITFIELD_RO: Command = Command {
         "bitfield_ro",
         Group::Bitmap,
         "6.0.0",
-        "Reads integers of any width inside a string.",
+        "Reads integer fields of any width in a string.",
     )
     .args(&[
         key("key"),
@@ -95,11 +95,11 @@ const OVERFLOW_TYPE: CommandError = CommandError::fixed("ERR Invalid OVERFLOW ty
 const ONLY_GET: CommandError =
     CommandError::fixed("ERR BITFIELD_RO only supports the GET subcommand");
 
-/// One step of the command.
+/// One `GET`, `SET` or `INCRBY` subcommand.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     field: Field,
-    /// `None` for a step that only reads.
+    /// `None` for `GET`.
     change: Option<(Change, Overflow)>,
 }
 
@@ -134,7 +134,7 @@ fn bitfield(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     Ok(())
 }
 
-/// The length that the string needs for the steps that write; `None` if all of them only read.
+/// Returns the string length that the writing steps need, or `None` if all steps are reads.
 fn written_end(steps: &[Step]) -> Option<usize> {
     steps.iter().filter(|step| step.change.is_some()).map(|step| step.field.end_byte()).max()
 }
@@ -159,7 +159,7 @@ fn load_all(string: Option<StringRef<'_>>, steps: &[Step], reply: &mut Writer<'_
     });
 }
 
-/// Reads all steps before any is taken.
+/// Parses all subcommands up front, so that a syntax error has no side effects.
 fn parse(settings: &Settings, args: &Args<'_>) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     let mut overflow = Overflow::Wrap;

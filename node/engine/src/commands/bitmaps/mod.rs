@@ -1,5 +1,5 @@
-//! Commands on the bits of strings. Bit 0 is the highest bit of the first byte, and a string is
-//! followed by zeros without end.
+//! Bitmap commands. Bit 0 is the most significant bit of the first byte, and bits beyond the end of
+//! a string read as zero.
 
 mod bit;
 mod combine;
@@ -26,8 +26,8 @@ pub(super) const COMMANDS: &[Command] = &[
 const BIT_OFFSET: CommandError =
     CommandError::fixed("ERR bit offset is not an integer or out of range");
 
-/// The offset of a bit that a string of the permitted length can have. `#3` stands for the fourth
-/// field of `width` bits where `width` is given.
+/// Parses a bit offset and checks it against the maximum string length. If `width` is given, `#N`
+/// means `N * width`.
 fn bit_offset(settings: &Settings, text: &[u8], width: Option<u32>) -> Result<u64> {
     let (digits, scale) = match (text, width) {
         ([b'#', digits @ ..], Some(width)) => (digits, u64::from(width)),

@@ -1,11 +1,11 @@
-//! Ranges of bytes or bits, as `BITCOUNT` and `BITPOS` take them.
+//! Byte and bit ranges for `BITCOUNT` and `BITPOS`.
 
 use core::ops::Range;
 
 use crate::commands::options;
 use crate::error::{Result, SYNTAX};
 
-/// What the ends of a range count.
+/// The unit of a range's bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Byte,
@@ -25,8 +25,8 @@ impl Unit {
     }
 }
 
-/// The bits from `start` to `end`, both included, of a string of `len` bytes. Negative ends count
-/// from the end of the string.
+/// Converts the inclusive range `start..=end` to bit offsets in a string of `len` bytes. Negative
+/// bounds count from the end.
 pub(super) fn bits(start: i64, end: i64, unit: Unit, len: usize) -> Range<u64> {
     let scale = if unit == Unit::Bit { 1 } else { 8 };
     let total = (len as u64 * 8 / scale) as i64;

@@ -1,12 +1,12 @@
-//! Counting, finding and combining bits, a word at a time.
+//! Bit counting, searching and bitwise operations on byte slices, one machine word at a time.
 //!
-//! Bits are numbered from the highest of the first byte. Ranges of bits lie within the bytes.
+//! Bit 0 is the most significant bit of the first byte. Bit ranges must lie within the slice.
 
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// How many bits of a range are set.
+/// Counts the set bits in a range.
 pub(super) fn count_in(bytes: &[u8], bits: Range<u64>) -> u64 {
     if bits.is_empty() {
         return 0;
@@ -23,12 +23,12 @@ fn count(bytes: &[u8]) -> u64 {
     in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
-/// The first bit of a range that is set, or clear.
+/// Returns the position of the first bit in the range that equals `set`.
 pub(super) fn find_in(bytes: &[u8], bits: Range<u64>, set: bool) -> Option<u64> {
     if bits.is_empty() {
         return None;
     }
-    // What a byte looks like in which there is nothing to find.
+    // The byte value that contains no matching bit.
     let blank = if set { 0x00 } else { 0xff };
     let first = (bits.start / 8) as usize;
     let head = (bytes[first] ^ blank) & (0xff >> (bits.start % 8));
@@ -43,57 +43,57 @@ pub(super) fn find_in(bytes: &[u8], bits: Range<u64>, set: bool) -> Option<u64> 
     (bit < bits.end).then_some(bit)
 }
 
-/// The first byte that is not `blank`.
+/// Returns the index of the first byte that differs from `blank`.
 fn find_other_than(bytes: &[u8], blank: u8) -> Option<usize> {
     let (words, _) = bytes.as_chunks::<8>();
     let blanks = words.iter().take_while(|word| **word == [blank; 8]).count() * 8;
     bytes[blanks..].iter().position(|byte| *byte != blank).map(|at| blanks + at)
 }
 
-/// What `BITOP` does to several strings, of which the shorter ones are followed by zeros.
+/// A `BITOP` operation. Shorter inputs are padded with zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     And,
     Or,
     Xor,
-    /// The opposite of the only string.
+    /// The complement of the only input.
     Not,
-    /// In the first and in none of the others.
+    /// Bits set in the first input and in no other.
     Diff,
-    /// In any of the others, but not in the first.
+    /// Bits set in any other input but not in the first.
     Diff1,
-    /// In the first and in any of the others.
+    /// Bits set in the first input and in at least one other.
     AndOr,
-    /// In exactly one.
+    /// Bits set in exactly one input.
     One,
 }
 
-/// Combines strings bit by bit, one after the other.
+/// Accumulates the result of a `BITOP`, one input at a time.
 #[derive(Debug)]
 pub(super) struct Combination {
     operation: Operation,
     result: Vec<u8>,
-    /// Bits that were in more than one string, for [`Operation::One`].
+    /// Bits set in more than one input. Used only by [`Operation::One`].
     repeated: Vec<u8>,
-    /// Which string comes next.
+    /// Index of the next input.
     next: usize,
 }
 
 impl Combination {
-    /// A result of `len` bytes, which is how long the longest string is.
+    /// `len` is the length of the longest input.
     pub fn new(operation: Operation, len: usize) -> Self {
         let repeated = if operation == Operation::One { vec![0; len] } else { Vec::new() };
         Combination { operation, result: vec![0; len], repeated, next: 0 }
     }
 
-    /// Takes in the next string.
+    /// Adds the next input.
     pub fn add(&mut self, bytes: &[u8]) {
         let is_first = self.next == 0;
         self.next += 1;
         let result = &mut self.result;
         match self.operation {
             Operation::Not => each(result, &[], |_, _| 0xff),
-            // The first string has the last word, so it is taken in by `finish`.
+            // These operations apply the first input last, in `finish`.
             Operation::Diff1 | Operation::AndOr if is_first => return,
             _ => {}
         }
@@ -114,7 +114,7 @@ impl Combination {
         }
     }
 
-    /// The result; `first` is the first string once more.
+    /// Returns the result. `first` must be the first input again.
     pub fn finish(self, first: &[u8]) -> Vec<u8> {
         let mut result = self.result;
         match self.operation {
@@ -127,8 +127,8 @@ impl Combination {
     }
 }
 
-/// Changes every byte of `result` by the byte at the same place, zero behind the end of `bytes`.
-/// The compiler makes vector instructions of it.
+/// Combines each byte of `result` with the corresponding byte of `bytes`, or with zero past its
+/// end. The compiler vectorizes these loops.
 #[inline]
 fn each(result: &mut [u8], bytes: &[u8], change: impl Fn(u8, u8) -> u8) {
     let (covered, rest) = result.split_at_mut(bytes.len());
@@ -147,7 +147,7 @@ mod tests {
         bytes.get((at / 8) as usize).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
     }
 
-    /// Bytes in which long runs of equal bits are frequent, and a range of their bits.
+    /// Generates bytes with frequent long runs of equal bits, and a bit range within them.
     fn bytes_and_bits() -> impl Strategy<Value = (Vec<u8>, Range<u64>)> {
         let byte = prop_oneof![3 => Just(0_u8), 3 => Just(0xff), 1 => any::<u8>()];
         bytes_of(byte, 1..40).prop_flat_map(|bytes| {

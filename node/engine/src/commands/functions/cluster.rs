@@ -1,5 +1,5 @@
-//! How the record of a cluster's functions comes into a shard: not clients' commands, but what its
-//! leader proposes.
+//! Internal commands that a shard leader proposes to synchronize the shard's function libraries
+//! with the cluster-wide record.
 
 use quoris_resp::Writer;
 
@@ -18,7 +18,7 @@ pub(super) const ADOPT: Command = Command {
         "quoris.functions",
         Group::Scripting,
         "0.1.0",
-        "Makes the shard's functions those of the cluster's record.",
+        "Replaces the shard's function libraries with the cluster-wide record.",
     )
     .args(&[
         integer("version"),
@@ -35,7 +35,7 @@ pub(super) const ASKED: Command = Command {
         "quoris.asked",
         Group::Scripting,
         "0.1.0",
-        "Notes that clients have asked this shard too for what came from another.",
+        "Records that a client repeated a library change that came from another shard.",
     )
     .args(&[string("name").multiple()])
     .flags(FLAGS),

@@ -1,4 +1,4 @@
-//! Calling functions.
+//! `FCALL` and `FCALL_RO`.
 
 use alloc::rc::Rc;
 
@@ -26,8 +26,8 @@ const ARGS: &[Arg] = &[
     string("arg").optional().multiple(),
 ];
 
-const KEPT_NOTHING: &str = "What a library keeps in local variables lasts for one call: \
-    its text is run anew each time.";
+const KEPT_NOTHING: &str = "A library's local variables do not persist between calls, because its source is executed \
+ again for each call.";
 
 /// FCALL function numkeys [key ...] [arg ...]
 pub(super) const FCALL: Command = Command {
@@ -42,7 +42,7 @@ pub(super) const FCALL: Command = Command {
 
 /// `FCALL_RO` function numkeys [key ...] [arg ...]
 pub(in crate::commands) const FCALL_RO: Command = Command {
-    spec: Spec::new("fcall_ro", Group::Scripting, "7.0.0", "Calls a function that only reads.")
+    spec: Spec::new("fcall_ro", Group::Scripting, "7.0.0", "Calls a read-only function.")
         .args(ARGS)
         .complexity("Depends on the function that is executed.")
         .flags(FLAGS)

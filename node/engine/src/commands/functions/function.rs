@@ -1,4 +1,4 @@
-//! The libraries.
+//! `FUNCTION`: management of function libraries.
 
 use quoris_resp::Writer;
 
@@ -16,7 +16,7 @@ use quoris_resp::glob::{Case, matches};
 
 /// FUNCTION subcommand
 pub(super) const FUNCTION: Command = Command {
-    spec: Spec::new("function", Group::Scripting, "7.0.0", "Administers libraries of functions.")
+    spec: Spec::new("function", Group::Scripting, "7.0.0", "Manages function libraries.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     run: Run::Container(&[DELETE, DUMP, FLUSH, HELP, KILL, LIST, LOAD, RESTORE, STATS]),
@@ -36,7 +36,7 @@ const DELETE: Command = Command {
 
 /// FUNCTION DUMP
 const DUMP: Command = Command {
-    spec: Spec::new("dump", Group::Scripting, "7.0.0", "Returns all libraries as one payload.")
+    spec: Spec::new("dump", Group::Scripting, "7.0.0", "Serializes all libraries into one payload.")
         .sub_args(&[])
         .complexity("O(N) where N is the number of functions")
         .flags(Flags::NOSCRIPT),
@@ -62,7 +62,7 @@ const HELP: Command =
 
 /// FUNCTION KILL
 const KILL: Command = Command {
-    spec: Spec::new("kill", Group::Scripting, "7.0.0", "Ends a function that only reads.")
+    spec: Spec::new("kill", Group::Scripting, "7.0.0", "Terminates a running read-only function.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
@@ -71,7 +71,7 @@ const KILL: Command = Command {
 
 /// FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]
 const LIST: Command = Command {
-    spec: Spec::new("list", Group::Scripting, "7.0.0", "Describes the libraries.")
+    spec: Spec::new("list", Group::Scripting, "7.0.0", "Returns information about the libraries.")
         .sub_args(&[
             string("library-name-pattern").after("LIBRARYNAME").optional(),
             token("withcode", "WITHCODE").optional(),
@@ -79,26 +79,26 @@ const LIST: Command = Command {
         .complexity("O(N) where N is the number of functions")
         .flags(Flags::NOSCRIPT)
         .tips(&["nondeterministic_output_order"])
-        .differs("In the order of the libraries' names."),
+        .differs("Libraries are sorted by name."),
     run: Run::Read(list),
 };
 
 /// FUNCTION LOAD [REPLACE] function-code
 const LOAD: Command = Command {
-    spec: Spec::new("load", Group::Scripting, "7.0.0", "Brings a library.")
+    spec: Spec::new("load", Group::Scripting, "7.0.0", "Loads a library.")
         .sub_args(&[token("replace", "REPLACE").optional(), string("function-code")])
         .complexity("O(1) (considering compilation time is redundant)")
         .flags(Flags::NOSCRIPT.or(Flags::DENYOOM))
         .growth(Growth::Unknown)
         .categories(Categories::WRITE)
         .tips(ALL_SHARDS)
-        .differs("On any shard it is for all of them: docs/adr/0009."),
+        .differs("A library loaded on one shard is propagated to all shards (ADR 9)."),
     run: Run::Write(change),
 };
 
 /// FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]
 const RESTORE: Command = Command {
-    spec: Spec::new("restore", Group::Scripting, "7.0.0", "Brings the libraries of a payload.")
+    spec: Spec::new("restore", Group::Scripting, "7.0.0", "Restores libraries from a payload.")
         .sub_args(&[
             string("serialized-value"),
             one_of(
@@ -117,7 +117,7 @@ const RESTORE: Command = Command {
 
 /// FUNCTION STATS
 const STATS: Command = Command {
-    spec: Spec::new("stats", Group::Scripting, "7.0.0", "Says what runs, and counts functions.")
+    spec: Spec::new("stats", Group::Scripting, "7.0.0", "Returns the running function and library statistics.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
@@ -168,7 +168,7 @@ const TEXT: &[&str] = &[
 
 const NO_PATTERN: CommandError = CommandError::fixed("ERR library name argument was not given");
 
-/// LOAD, DELETE, FLUSH and RESTORE, which change all or nothing.
+/// Handles `LOAD`, `DELETE`, `FLUSH` and `RESTORE`. Each is atomic.
 fn change(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let change = Change::of(&args)?;
     let mut next = cx.scripting.functions.clone();
@@ -188,7 +188,7 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     helping::write(reply, TEXT)
 }
 
-/// Inside a transaction, a function has the node's thread to itself, as a script has.
+/// Reached only inside a transaction, where no function can be running concurrently.
 fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
     Err(NOT_BUSY)
 }
@@ -245,7 +245,7 @@ fn describe(library: &Library, with_code: bool, reply: &mut Writer<'_>) {
     }
 }
 
-/// Inside a transaction, where nothing else runs.
+/// Reached only inside a transaction, where no function can be running concurrently.
 fn stats(cx: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     reply.map(2);
     reply.bulk(b"running_script");

@@ -1,4 +1,4 @@
-//! Libraries of functions, and calling these.
+//! Commands for Redis Functions: `FCALL` and `FUNCTION`.
 
 mod cluster;
 mod fcall;

@@ -1,4 +1,4 @@
-//! Adding and moving places.
+//! `GEOADD`.
 
 use quoris_resp::Writer;
 
@@ -11,14 +11,14 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, block, double, key, string};
 
 /// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]
 pub(super) const GEOADD: Command = Command {
-    spec: Spec::new("geoadd", Group::Geo, "3.2.0", "Adds places, or moves those that are there.")
+    spec: Spec::new("geoadd", Group::Geo, "3.2.0", "Adds or updates members of a geospatial index.")
         .args(&[
             key("key").access(KeyAccess::MODIFY),
             sorted_sets::CONDITION,
             sorted_sets::CHANGE,
             block("data", &[double("longitude"), double("latitude"), string("member")]).multiple(),
         ])
-        .complexity("O(log N) for each place")
+        .complexity("O(log N) for each member")
         .flags(Flags::DENYOOM),
     run: Run::Write(geoadd),
 };
@@ -29,12 +29,12 @@ fn geoadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     if words == 0 || !words.is_multiple_of(3) || options.nx && options.xx {
         return Err(SYNTAX);
     }
-    // Every place is checked before anything changes.
+    // Validate all coordinates before modifying the key.
     for at in (first..args.len()).step_by(3) {
         arguments::point(&args, at)?;
     }
     let places = (first..args.len()).step_by(3).map(|at| {
-        let point = arguments::point(&args, at).expect("it was checked");
+        let point = arguments::point(&args, at).expect("coordinates were validated above");
         (point.score(), args.get(at + 2))
     });
     let key = cx.key(&args, 1);

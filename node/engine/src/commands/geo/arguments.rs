@@ -1,4 +1,4 @@
-//! Reading places, distances and units.
+//! Parsers for coordinates, distances and units.
 
 use alloc::format;
 
@@ -8,7 +8,6 @@ use crate::error::{CommandError, NOT_FLOAT, Result};
 use crate::spec::{Arg, one_of, token};
 use crate::types::geohash::{Point, Shape};
 
-/// The grammar of a unit.
 pub(super) const UNIT: Arg =
     one_of("unit", &[token("m", "M"), token("km", "KM"), token("ft", "FT"), token("mi", "MI")]);
 
@@ -20,10 +19,10 @@ const WIDTH: CommandError = CommandError::fixed("ERR need numeric width");
 const HEIGHT: CommandError = CommandError::fixed("ERR need numeric height");
 const BOX_NEGATIVE: CommandError = CommandError::fixed("ERR height or width cannot be negative");
 
-/// A place from the two words at `at`: longitude and latitude in degrees.
+/// Parses a longitude and latitude in degrees, starting at index `at`.
 ///
 /// # Errors
-/// That one of them is no number, or that the place is not on the map.
+/// Fails if either is not a number or is out of range.
 pub(super) fn point(args: &Args<'_>, at: usize) -> Result<Point> {
     let longitude = double(args.get(at), NOT_FLOAT)?;
     let latitude = double(args.get(at + 1), NOT_FLOAT)?;
@@ -35,7 +34,7 @@ pub(super) fn point(args: &Args<'_>, at: usize) -> Result<Point> {
     Ok(point)
 }
 
-/// How many metres a unit is.
+/// Returns the length of a unit in meters.
 ///
 /// # Errors
 /// `ERR unsupported unit provided. …`.
@@ -49,10 +48,10 @@ pub(super) fn unit_m(word: &[u8]) -> Result<f64> {
     }
 }
 
-/// A circle from the two words at `at`, radius and unit; and how many metres the unit is.
+/// Parses `radius unit` at index `at`. Returns the circle and the unit's length in meters.
 ///
 /// # Errors
-/// That the radius is no number or negative, or the unit unknown.
+/// Fails if the radius is not a non-negative number or the unit is unknown.
 pub(super) fn circle(args: &Args<'_>, at: usize) -> Result<(Shape, f64)> {
     let radius = double(args.get(at), RADIUS)?;
     if radius < 0.0 {
@@ -62,11 +61,10 @@ pub(super) fn circle(args: &Args<'_>, at: usize) -> Result<(Shape, f64)> {
     Ok((Shape::Circle { radius_m: radius * unit_m }, unit_m))
 }
 
-/// A rectangle from the three words at `at`, width, height and unit; and how many metres the unit
-/// is.
+/// Parses `width height unit` at index `at`. Returns the rectangle and the unit's length in meters.
 ///
 /// # Errors
-/// That a side is no number or negative, or the unit unknown.
+/// Fails if a side is not a non-negative number or the unit is unknown.
 pub(super) fn rectangle(args: &Args<'_>, at: usize) -> Result<(Shape, f64)> {
     let (width, height) = (double(args.get(at), WIDTH)?, double(args.get(at + 1), HEIGHT)?);
     if width < 0.0 || height < 0.0 {

@@ -1,4 +1,4 @@
-//! Commands on places. A place is a member of a sorted set whose score is its geohash.
+//! Geospatial commands. A location is a sorted set member whose score is its geohash.
 
 mod add;
 mod arguments;
@@ -28,8 +28,8 @@ pub(super) const COMMANDS: &[Command] = &[
     search_commands::GEOSEARCHSTORE,
 ];
 
-/// Writes a place: two doubles. `is_exact`: with all the decimals that there are, up to 17, as before
-/// [`REDIS_8_8`](crate::version::REDIS_8_8).
+/// Writes a longitude and latitude. With `is_exact`, prints up to 17 decimal places, as engine
+/// versions before [`REDIS_8_8`](crate::version::REDIS_8_8) do.
 fn write_point(reply: &mut Writer<'_>, point: Point, is_exact: bool) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {

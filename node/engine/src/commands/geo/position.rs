@@ -1,4 +1,4 @@
-//! Where places are, and how far from each other.
+//! `GEODIST`, `GEOHASH` and `GEOPOS`.
 
 use quoris_resp::Writer;
 
@@ -13,14 +13,14 @@ use crate::version::REDIS_8_8;
 
 /// GEODIST key member1 member2 [M | KM | FT | MI]
 pub(super) const GEODIST: Command = Command {
-    spec: Spec::new("geodist", Group::Geo, "3.2.0", "Returns the distance between two places.")
+    spec: Spec::new("geodist", Group::Geo, "3.2.0", "Returns the distance between two members.")
         .args(&[key("key"), string("member1"), string("member2"), arguments::UNIT.optional()]),
     run: Run::Read(geodist),
 };
 
 /// GEOHASH key [member …]
 pub(super) const GEOHASH: Command = Command {
-    spec: Spec::new("geohash", Group::Geo, "3.2.0", "Returns the standard geohash of places.")
+    spec: Spec::new("geohash", Group::Geo, "3.2.0", "Returns the standard geohash strings of members.")
         .args(&[key("key"), string("member").multiple().optional()])
         .complexity("O(1) for each member"),
     run: Run::Read(geohash),
@@ -28,13 +28,13 @@ pub(super) const GEOHASH: Command = Command {
 
 /// GEOPOS key [member …]
 pub(super) const GEOPOS: Command = Command {
-    spec: Spec::new("geopos", Group::Geo, "3.2.0", "Returns longitude and latitude of places.")
+    spec: Spec::new("geopos", Group::Geo, "3.2.0", "Returns the longitude and latitude of members.")
         .args(&[key("key"), string("member").multiple().optional()])
         .complexity("O(1) for each member"),
     run: Run::Read(geopos),
 };
 
-/// The place of a member.
+/// Returns the coordinates of a member.
 pub(super) fn point_of(set: &SortedSet, member: &[u8]) -> Option<Point> {
     set.score(member).map(Point::of_score)
 }

@@ -1,8 +1,8 @@
-//! What a search asks for.
+//! Argument parsing for geospatial searches.
 //!
-//! All search commands have one parser, because they have one grammar with different beginnings.
-//! What is wrong is reported in Redis's order: a member is looked up when it is read, and where
-//! the sorted set is missing, the options are still read to the end.
+//! All search commands share one parser, because their grammars differ only in the leading
+//! arguments. Errors are reported in the same order as in Redis: a member is looked up as soon as
+//! it is parsed, and the options are validated even if the key does not exist.
 
 use alloc::format;
 use alloc::string::String;
@@ -20,54 +20,54 @@ const COUNT: CommandError = CommandError::fixed("ERR COUNT must be > 0");
 const ANY_NEEDS_COUNT: CommandError =
     CommandError::fixed("ERR the ANY argument requires COUNT argument");
 
-/// How a command names the place to search around.
+/// The leading arguments of a search command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grammar {
     /// `key longitude latitude radius unit`.
     RadiusOfPoint { stores: bool },
     /// `key member radius unit`.
     RadiusOfMember { stores: bool },
-    /// `key`, and options for everything.
+    /// `key`, with the center and shape given as options.
     Search,
-    /// The same behind `destination`.
+    /// `destination source`, followed by the options of `Search`.
     SearchStore,
 }
 
-/// In which order results are returned.
+/// The sort order of results by distance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
     Nearest,
     Farthest,
 }
 
-/// Where results go instead of to the client.
+/// The key in which to store the results.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Destination {
-    /// The word that is the key.
+    /// Argument index of the key.
     pub word: usize,
-    /// Whether distances become the scores.
+    /// Whether to store distances as scores instead of geohashes.
     pub distances: bool,
 }
 
-/// What to search, and around which place.
+/// The search area.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target {
     pub centre: Point,
     pub shape: Shape,
-    /// Metres of the unit that distances are returned in.
+    /// Length in meters of the unit in which distances are returned.
     pub unit_m: f64,
 }
 
-/// What a search asks for.
+/// A parsed search request.
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is an option of the command")]
 pub(super) struct Query {
-    /// `None` only where there is no sorted set to search.
+    /// `None` only if the key does not exist.
     pub target: Option<Target>,
     pub order: Option<Order>,
     /// At least 1.
     pub count: Option<usize>,
-    /// Whether any `count` results will do.
+    /// `ANY`: return the first `count` matches instead of the nearest.
     pub any: bool,
     pub with_distance: bool,
     pub with_hash: bool,
@@ -75,7 +75,7 @@ pub(super) struct Query {
     pub destination: Option<Destination>,
 }
 
-/// What the words before the current one have said.
+/// Parser state for a [`Query`].
 struct Parser<'p, 'a> {
     args: &'p Args<'a>,
     /// The sorted set to search.
@@ -84,23 +84,23 @@ struct Parser<'p, 'a> {
     query: Query,
     centre: Centre,
     shape: Option<(Shape, f64)>,
-    /// `STOREDIST`, which has no key where the destination has a place of its own.
+    /// The `STOREDIST` flag of `GEOSEARCHSTORE`, which takes no key.
     store_distances: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Centre {
     Unsaid,
-    /// `None` if there is no sorted set to look into.
+    /// `None` if the key does not exist.
     Member(Option<Point>),
     Point(Point),
 }
 
 impl Query {
-    /// Reads a request.
+    /// Parses a search request.
     ///
     /// # Errors
-    /// All that can be wrong with it.
+    /// Fails on invalid or conflicting arguments, or if the center member is not in `set`.
     pub fn parse(args: &Args<'_>, set: Option<&SortedSet>, grammar: Grammar) -> Result<Query> {
         let mut parser = Parser {
             args,
@@ -120,7 +120,7 @@ impl Query {
 }
 
 impl Parser<'_, '_> {
-    /// Reads what stands at fixed places; returns where the options begin.
+    /// Parses the positional arguments and returns the index of the first option.
     fn beginning(&mut self) -> Result<usize> {
         match self.grammar {
             Grammar::RadiusOfPoint { .. } => {
@@ -140,7 +140,7 @@ impl Parser<'_, '_> {
         }
     }
 
-    /// Reads an option, the arguments of which begin at word `at`; returns how many it has.
+    /// Parses an option whose values start at index `at`, and returns how many values it consumed.
     fn option(&mut self, word: &[u8], at: usize) -> Result<usize> {
         let left = self.args.len() - at;
         let query = &mut self.query;
@@ -215,7 +215,7 @@ impl Parser<'_, '_> {
         point_of(set, self.args.get(word)).map(Some).ok_or(NO_MEMBER)
     }
 
-    /// Checks what options mean for each other.
+    /// Validates the combination of options.
     fn finish(mut self) -> Result<Query> {
         if self.grammar == Grammar::SearchStore {
             let distances = self.store_distances;
@@ -260,7 +260,7 @@ impl Parser<'_, '_> {
         ))
     }
 
-    /// Names the command as the client spelt it.
+    /// Builds the error with the command name as the client spelled it.
     fn exactly_one(&self, what: &str) -> CommandError {
         let name = String::from_utf8_lossy(self.args.get(0));
         CommandError::text(format!("ERR exactly one of {what} can be specified for {name}"))

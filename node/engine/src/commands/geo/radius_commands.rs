@@ -1,4 +1,4 @@
-//! The search commands that GEOSEARCH has replaced.
+//! The deprecated `GEORADIUS` family, superseded by `GEOSEARCH`.
 
 use quoris_resp::Writer;
 
@@ -18,10 +18,11 @@ const STORE: Arg =
     one_of("store", &[key("storekey").after("STORE"), key("storedistkey").after("STOREDIST")])
         .optional();
 
-/// What may follow a circle that is only looked at.
+/// The options shared by the read-only and storing variants.
 const OPTIONS: [Arg; 5] = [WITH_POINT, WITH_DISTANCE, WITH_HASH, COUNT, ORDER];
 
-/// The key, a circle, the options, and in the last place the destination if there is room for it.
+/// Builds the argument list: key, center, radius, unit and options, followed by `STORE` if `LEN`
+/// leaves room for it.
 const fn grammar<const LEN: usize>(centre: &[Arg]) -> [Arg; LEN] {
     let mut all = [STORE; LEN];
     let (mut at, mut next) = (0, 1);
@@ -37,14 +38,14 @@ const fn grammar<const LEN: usize>(centre: &[Arg]) -> [Arg; LEN] {
         all[next] = OPTIONS[at];
         (at, next) = (at + 1, next + 1);
     }
-    assert!(next == LEN || next + 1 == LEN, "at most the destination comes behind the options");
+    assert!(next == LEN || next + 1 == LEN, "only the destination may follow the options");
     all
 }
 
 const POINT: &[Arg] = &[double("longitude"), double("latitude")];
 const MEMBER: &[Arg] = &[string("member")];
 
-/// A declaration as far as all of them agree.
+/// Returns the part of the spec that all variants share.
 const fn spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Geo, since, summary).complexity(SEARCH_COST)
 }
@@ -55,7 +56,8 @@ pub(super) const GEORADIUS: Command = Command {
     spec: spec(
         "georadius",
         "3.2.0",
-        "Returns or stores the places in a circle: now GEOSEARCH and GEOSEARCHSTORE.",
+        "Returns or stores the members within a radius of a point. Superseded by GEOSEARCH \
+         and GEOSEARCHSTORE.",
     )
     .args(&grammar::<11>(POINT))
     .keys(key_specs(6))
@@ -70,7 +72,8 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
     spec: spec(
         "georadiusbymember",
         "3.2.0",
-        "Returns or stores the places around a member: now GEOSEARCH and GEOSEARCHSTORE.",
+        "Returns or stores the members within a radius of a member. Superseded by GEOSEARCH \
+         and GEOSEARCHSTORE.",
     )
     .args(&grammar::<10>(MEMBER))
     .keys(key_specs(5))
@@ -82,7 +85,7 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
 /// `GEORADIUS_RO` key longitude latitude radius M | KM | FT | MI
 /// [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]
 pub(super) const GEORADIUS_RO: Command = Command {
-    spec: spec("georadius_ro", "3.2.10", "Returns the places in a circle: now GEOSEARCH.")
+    spec: spec("georadius_ro", "3.2.10", "Returns the members within a radius of a point. Superseded by GEOSEARCH.")
         .args(&grammar::<10>(POINT)),
     run: Run::Read(georadius_ro),
 };
@@ -93,13 +96,14 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
     spec: spec(
         "georadiusbymember_ro",
         "3.2.10",
-        "Returns the places around a member: now GEOSEARCH.",
+        "Returns the members within a radius of a member. Superseded by GEOSEARCH.",
     )
     .args(&grammar::<9>(MEMBER)),
     run: Run::Read(georadiusbymember_ro),
 };
 
-/// The sorted set, and where results may go; options begin at word `from`.
+/// Returns the key specs for the source and the optional destinations. Options start at index
+/// `from`.
 const fn key_specs(from: usize) -> [Option<KeySpec>; 3] {
     let store = OptionWords::new("STORE", from, &[("COUNT", 1), ("STOREDIST", 1)]);
     let distances = OptionWords::new("STOREDIST", from, &[("COUNT", 1), ("STORE", 1)]);

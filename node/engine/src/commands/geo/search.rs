@@ -1,4 +1,4 @@
-//! Searching, and what becomes of the results.
+//! Executes geospatial searches and returns or stores the results.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -21,12 +21,12 @@ use crate::version::REDIS_8_8;
 /// Results of a search.
 #[derive(Debug, Default)]
 struct Results {
-    /// The members, one behind the other: one allocation serves them all.
+    /// All member names, concatenated to avoid an allocation per result.
     names: Vec<u8>,
     found: Vec<Found>,
 }
 
-/// A member that was found.
+/// A matching member.
 #[derive(Clone, Copy, Debug)]
 struct Found {
     name_start: usize,
@@ -46,14 +46,14 @@ impl Results {
         self.found.push(Found { name_start, name_len: name.len(), score, distance_m });
     }
 
-    /// Puts the results in order; the first `count` will do.
+    /// Sorts the results and keeps the first `count`.
     fn sort(&mut self, order: Order, count: usize) {
         let compare = Self::compare(order);
         self.keep_first(order, count);
         self.found.sort_by(compare);
     }
 
-    /// Keeps those that come first in an order.
+    /// Keeps the first `count` results in the given order, without sorting them.
     fn keep_first(&mut self, order: Order, count: usize) {
         if count < self.found.len() {
             self.found.select_nth_unstable_by(count, Self::compare(order));
@@ -62,7 +62,7 @@ impl Results {
     }
 
     fn compare(order: Order) -> impl Fn(&Found, &Found) -> Ordering {
-        // Those at one distance stay in the order in which they were found.
+        // Ties keep the order in which they were found.
         move |one, other| {
             let by_distance = one.distance_m.total_cmp(&other.distance_m);
             let by_distance = match order {
@@ -74,7 +74,7 @@ impl Results {
     }
 }
 
-/// Answers a search that stores nothing.
+/// Runs a read-only search.
 pub(super) fn read(
     cx: &ReadCx<'_>,
     args: Args<'_>,
@@ -87,7 +87,7 @@ pub(super) fn read(
     Ok(())
 }
 
-/// Answers a search that may store its results. The sorted set is at word `source`.
+/// Runs a search that may store its results. `source` is the argument index of the sorted set.
 pub(super) fn read_or_store(
     cx: &mut WriteCx<'_>,
     args: Args<'_>,
@@ -160,10 +160,10 @@ fn answer(set: Option<&SortedSet>, query: &Query, is_exact: bool, reply: &mut Wr
     }
 }
 
-/// The results that the query asks for, in its order.
+/// Returns the matching members, sorted and limited as the query specifies.
 fn search(set: &SortedSet, target: &Target, query: &Query) -> Results {
     let count = query.count.unwrap_or(usize::MAX);
-    // Of a limited number, the nearest are meant, unless any will do.
+    // `COUNT` without `ANY` selects the nearest members.
     let nearest = (query.count.is_some() && !query.any).then_some(Order::Nearest);
     let order = query.order.or(nearest);
     let enough = match order {
@@ -178,21 +178,21 @@ fn search(set: &SortedSet, target: &Target, query: &Query) -> Results {
     results
 }
 
-/// Which of the members within the shape are needed.
+/// How many of the members within the shape must be collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Enough {
     All,
-    /// So many, whichever are found first.
+    /// The first N matches found.
     First(usize),
-    /// The nearest so many. A few more are no harm.
+    /// At least the nearest N matches.
     Nearest(usize),
 }
 
-/// Looks for the members within a shape.
+/// Collects the members within a shape.
 struct Collector<'t> {
     target: &'t Target,
     enough: Enough,
-    /// Excludes what is not in the shape, or not among the nearest that are needed.
+    /// Prunes points that are outside the shape or too far to be among the nearest.
     reach: Reach,
     results: Results,
 }
@@ -207,7 +207,7 @@ impl<'t> Collector<'t> {
     }
 
     fn collect(mut self, set: &SortedSet) -> Results {
-        // The first span is that of the cell around the centre, where the nearest are.
+        // The first span is the cell around the center, which holds the nearest members.
         for span in cover(&self.target.shape, self.target.centre) {
             if self.reach.excludes_all(&span) {
                 continue;
@@ -242,7 +242,7 @@ impl<'t> Collector<'t> {
         }
     }
 
-    /// Forgets all but the nearest `count`, and looks no farther than these are.
+    /// Keeps the nearest `count` results and shrinks the search radius to the farthest of them.
     fn narrow(&mut self, count: usize) {
         self.results.keep_first(Order::Nearest, count);
         let distances = self.results.found.iter().map(|found| found.distance_m);

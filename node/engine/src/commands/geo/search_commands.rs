@@ -40,15 +40,15 @@ pub(super) const WITH_POINT: Arg = token("withcoord", "WITHCOORD").optional();
 pub(super) const WITH_DISTANCE: Arg = token("withdist", "WITHDIST").optional();
 pub(super) const WITH_HASH: Arg = token("withhash", "WITHHASH").optional();
 
-/// What a search costs that only reads.
+/// The complexity of a read-only search.
 pub(super) const SEARCH_COST: &str =
-    "O(log N + M) where M is the number of places in the area looked at";
+    "O(log N + M) where M is the number of members in the scanned area";
 
 /// GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude
 /// BYRADIUS radius unit | BYBOX width height unit
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
 pub(super) const GEOSEARCH: Command = Command {
-    spec: Spec::new("geosearch", Group::Geo, "6.2.0", "Returns the places in a circle or a box.")
+    spec: Spec::new("geosearch", Group::Geo, "6.2.0", "Returns the members within a circle or box.")
         .args(&[key("key"), FROM, BY, ORDER, COUNT, WITH_POINT, WITH_DISTANCE, WITH_HASH])
         .complexity(SEARCH_COST),
     run: Run::Read(geosearch),
@@ -62,7 +62,7 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
         "geosearchstore",
         Group::Geo,
         "6.2.0",
-        "Stores the places in a circle or a box under another key.",
+        "Stores the members within a circle or box in another key.",
     )
     .args(&[
         key("destination").access(KeyAccess::OVERWRITE),
@@ -73,7 +73,7 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
         COUNT,
         token("storedist", "STOREDIST").optional(),
     ])
-    .complexity("O(log N + M log M) where M is the number of places in the area looked at")
+    .complexity("O(log N + M log M) where M is the number of members in the scanned area")
     .flags(Flags::DENYOOM)
     .growth(Growth::Selects),
     run: Run::Write(geosearchstore),

@@ -1,4 +1,4 @@
-//! Reading whole hashes.
+//! `HGETALL`, `HKEYS` and `HVALS`.
 
 use quoris_resp::Writer;
 

@@ -1,4 +1,4 @@
-//! Giving fields deadlines, and taking them away. The rules are those of Redis 7.4.
+//! Commands that set and clear the TTL of hash fields, with the semantics of Redis 7.4.
 
 use super::FIELDS;
 use crate::command::{Command, Run};
@@ -13,7 +13,7 @@ const FLAGS: Flags = Flags::FAST;
 
 /// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]
 pub(super) const HEXPIRE: Command = Command {
-    spec: Spec::new("hexpire", Group::Hash, "7.4.0", "Lets fields expire in seconds.")
+    spec: Spec::new("hexpire", Group::Hash, "7.4.0", "Sets the TTL of hash fields in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION, FIELDS])
         .complexity(COMPLEXITY)
         .flags(FLAGS),
@@ -24,7 +24,7 @@ pub(super) const HEXPIRE: Command = Command {
 
 /// HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]
 pub(super) const HPEXPIRE: Command = Command {
-    spec: Spec::new("hpexpire", Group::Hash, "7.4.0", "Lets fields expire in milliseconds.")
+    spec: Spec::new("hpexpire", Group::Hash, "7.4.0", "Sets the TTL of hash fields in milliseconds.")
         .args(&[KEY, integer("milliseconds"), CONDITION, FIELDS])
         .complexity(COMPLEXITY)
         .flags(FLAGS),
@@ -35,7 +35,7 @@ pub(super) const HPEXPIRE: Command = Command {
 
 /// HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field …]
 pub(super) const HEXPIREAT: Command = Command {
-    spec: Spec::new("hexpireat", Group::Hash, "7.4.0", "Lets fields expire at a second.")
+    spec: Spec::new("hexpireat", Group::Hash, "7.4.0", "Sets the expiration time of hash fields to a Unix timestamp in seconds.")
         .args(&[KEY, unix_time("unix-time-seconds"), CONDITION, FIELDS])
         .complexity(COMPLEXITY)
         .flags(FLAGS),
@@ -46,7 +46,7 @@ pub(super) const HEXPIREAT: Command = Command {
 
 /// HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]
 pub(super) const HPEXPIREAT: Command = Command {
-    spec: Spec::new("hpexpireat", Group::Hash, "7.4.0", "Lets fields expire at a millisecond.")
+    spec: Spec::new("hpexpireat", Group::Hash, "7.4.0", "Sets the expiration time of hash fields to a Unix timestamp in milliseconds.")
         .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION, FIELDS])
         .complexity(COMPLEXITY)
         .flags(FLAGS),
@@ -57,7 +57,7 @@ pub(super) const HPEXPIREAT: Command = Command {
 
 /// HPERSIST key FIELDS numfields field [field …]
 pub(super) const HPERSIST: Command = Command {
-    spec: Spec::new("hpersist", Group::Hash, "7.4.0", "Lets fields live as long as their hash.")
+    spec: Spec::new("hpersist", Group::Hash, "7.4.0", "Removes the TTL of hash fields.")
         .args(&[KEY, FIELDS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),

@@ -1,4 +1,4 @@
-//! Reading single fields.
+//! `HGET`, `HMGET`, `HSTRLEN`, `HEXISTS` and `HLEN`.
 
 use quoris_resp::Writer;
 
@@ -22,7 +22,7 @@ pub(super) const HMGET: Command = Command {
     spec: Spec::new("hmget", Group::Hash, "2.0.0", "Returns the values of several fields.")
         .args(&[key("key"), string("field").multiple()])
         .differs(REPEATED)
-        .complexity("O(N) where N is the number of fields asked for")
+        .complexity("O(N) where N is the number of requested fields")
         .flags(Flags::FAST),
     run: Run::Read(hmget),
 };
@@ -37,7 +37,7 @@ pub(super) const HSTRLEN: Command = Command {
 
 /// HEXISTS key field
 pub(super) const HEXISTS: Command = Command {
-    spec: Spec::new("hexists", Group::Hash, "2.0.0", "Tells whether a hash has a field.")
+    spec: Spec::new("hexists", Group::Hash, "2.0.0", "Checks whether a field exists in a hash.")
         .args(&[key("key").access(KeyAccess::PEEK), string("field")])
         .flags(Flags::FAST),
     run: Run::Read(hexists),

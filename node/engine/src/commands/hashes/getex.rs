@@ -1,4 +1,5 @@
-//! Reading and setting fields together with their deadlines. The rules are those of Redis 8.8.
+//! `HGETEX` and `HSETEX`: get or set fields together with their TTL, with the semantics of Redis
+//! 8.8.
 
 use quoris_resp::Writer;
 
@@ -22,7 +23,7 @@ pub(super) const HGETEX: Command = Command {
         "hgetex",
         Group::Hash,
         "8.0.0",
-        "Returns the values of fields, and sets when they expire.",
+        "Returns the values of fields and optionally changes their TTL.",
     )
     .args(&[key("key").access(KeyAccess::UPDATE), LIFETIME_OR_PERSIST, FIELDS])
     .complexity("O(N) where N is the number of specified fields")
@@ -38,7 +39,7 @@ pub(super) const HSETEX: Command = Command {
         "hsetex",
         Group::Hash,
         "8.0.0",
-        "Sets fields and when they expire, if all or none of them exist.",
+        "Sets fields and their TTL, optionally only if all or none of them exist.",
     )
     .args(&[
         key("key").access(KeyAccess::MODIFY),
@@ -143,9 +144,10 @@ fn hsetex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         return Ok(());
     }
     let expiry = options.expiry.unwrap_or(Expiry::Clear);
-    // A deadline that has come removes what was just set, as the events tell.
+    // An expiration time in the past deletes the fields just set. Both events are published.
     let removes = matches!(expiry, Expiry::At(at_ms) if at_ms <= now_ms);
-    // What is removed at once leaves its mark on the form of the hash.
+    // As in Redis 8.8, the fields are inserted before they are deleted, which can change the hash's
+    // encoding.
     let passes_through = cx.knows(REDIS_8_8);
     let hash = cx.get_or_new::<Hash>(&key)?;
     hash.expect(names.len(), &limits);

@@ -1,4 +1,4 @@
-//! Fields as counters. They keep their deadlines.
+//! `HINCRBY` and `HINCRBYFLOAT`. Both preserve the field's TTL.
 
 use core::iter::once;
 
@@ -16,7 +16,7 @@ use crate::types::Element;
 
 /// HINCRBY key field increment
 pub(super) const HINCRBY: Command = Command {
-    spec: Spec::new("hincrby", Group::Hash, "2.0.0", "Adds an integer to the value of a field.")
+    spec: Spec::new("hincrby", Group::Hash, "2.0.0", "Increments the value of a field by an integer.")
         .args(&[key("key").access(KeyAccess::UPDATE), string("field"), integer("increment")])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(hincrby),
@@ -24,9 +24,10 @@ pub(super) const HINCRBY: Command = Command {
 
 /// HINCRBYFLOAT key field increment
 pub(super) const HINCRBYFLOAT: Command = Command {
-    spec: Spec::new("hincrbyfloat", Group::Hash, "2.6.0", "Adds a decimal number to a field.")
+    spec: Spec::new("hincrbyfloat", Group::Hash, "2.6.0", "Increments the value of a field by a floating-point number.")
         .args(&[key("key").access(KeyAccess::UPDATE), string("field"), double("increment")])
-        .differs("Adds exactly, in decimal, where Redis rounds as long doubles do; numbers stay in the range of a double.")
+        .differs("Uses exact decimal arithmetic, whereas Redis rounds to `long double`. Values are \
+         limited to the range of a double.")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(hincrbyfloat),
 };
@@ -39,7 +40,7 @@ fn hincrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     let increment = options::integer(args.get(3))?;
     let (limits, now_ms) = (limits(cx), cx.now_ms());
     let key = cx.key(&args, 1);
-    // Only a field that is there can make this fail, so a failure leaves no empty hash behind.
+    // Only an existing field can cause an error below, so an error never leaves an empty hash.
     let hash = cx.hash_or_new(&key, once(args.get(2)))?;
     let old = match hash.at(now_ms).get(args.get(2)) {
         None => 0,
@@ -60,7 +61,7 @@ fn hincrbyfloat(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) ->
     };
     let (limits, now_ms) = (limits(cx), cx.now_ms());
     let key = cx.key(&args, 1);
-    // As above, a failure leaves no empty hash behind.
+    // As in `hincrby`, an error never leaves an empty hash.
     let hash = cx.hash_or_new(&key, once(args.get(2)))?;
     let old = match hash.at(now_ms).get(args.get(2)) {
         None => Decimal::ZERO,

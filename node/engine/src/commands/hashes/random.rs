@@ -1,4 +1,4 @@
-//! Random fields.
+//! `HRANDFIELD`.
 
 use alloc::vec::Vec;
 
@@ -20,7 +20,7 @@ pub(super) const HRANDFIELD: Command = Command {
             block("options", &[integer("count"), token("withvalues", "WITHVALUES").optional()])
                 .optional(),
         ])
-        .differs("A negative count is refused if the reply would exceed what the longest string may hold.")
+        .differs("A negative count fails if the reply would exceed the maximum string length.")
         .complexity("O(N) where N is the number of fields returned"),
     run: Run::Read(hrandfield),
 };
@@ -67,8 +67,8 @@ fn hrandfield(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     write(reply, fields.at(indexes.into_iter()), count, with_values, most)
 }
 
-/// Writes fields: with values, pairs of their own in RESP3 and two replies in a row in RESP2. A
-/// reply of more than `most` bytes is refused.
+/// Writes fields, optionally with values: as nested pairs in RESP3 and as a flat array in RESP2.
+/// Fails if the reply exceeds `max_bytes`.
 fn write<'a>(
     reply: &mut Writer<'_>,
     pairs: impl Iterator<Item = (Element<'a>, Element<'a>)>,

@@ -1,4 +1,4 @@
-//! Removing fields.
+//! `HDEL` and `HGETDEL`.
 
 use quoris_resp::Writer;
 
@@ -14,7 +14,7 @@ use crate::types::Hash;
 
 /// HDEL key field [field …]
 pub(super) const HDEL: Command = Command {
-    spec: Spec::new("hdel", Group::Hash, "2.0.0", "Removes fields, and counts those it removed.")
+    spec: Spec::new("hdel", Group::Hash, "2.0.0", "Deletes fields and returns the number deleted.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("field").multiple()])
         .complexity("O(N) where N is the number of fields to be removed")
         .flags(Flags::FAST),
@@ -27,10 +27,10 @@ pub(super) const HGETDEL: Command = Command {
         "hgetdel",
         Group::Hash,
         "8.0.0",
-        "Returns the values of fields, and removes them.",
+        "Returns the values of fields and deletes them.",
     )
     .args(&[key("key").access(KeyAccess::TAKE), FIELDS])
-    .complexity("O(N) where N is the number of fields named")
+    .complexity("O(N) where N is the number of specified fields")
     .flags(Flags::FAST),
     run: Run::Write(hgetdel),
 };

@@ -1,4 +1,4 @@
-//! Scanning a hash.
+//! `HSCAN`.
 
 use quoris_resp::Writer;
 
@@ -11,7 +11,7 @@ use crate::spec::{Group, token};
 
 /// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
 pub(super) const HSCAN: Command = Command {
-    spec: scanning::spec("hscan", Group::Hash, "Walks over the fields of a hash in steps.").args(
+    spec: scanning::spec("hscan", Group::Hash, "Iterates over the fields of a hash.").args(
         &[
             scanning::KEY,
             scanning::CURSOR,

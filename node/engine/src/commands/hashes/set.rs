@@ -1,4 +1,4 @@
-//! Setting fields.
+//! `HSET`, `HMSET` and `HSETNX`.
 
 use core::iter::once;
 
@@ -13,7 +13,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 
 /// HSET key field value [field value …]
 pub(super) const HSET: Command = Command {
-    spec: Spec::new("hset", Group::Hash, "2.0.0", "Sets fields, and counts those that are new.")
+    spec: Spec::new("hset", Group::Hash, "2.0.0", "Sets fields and returns the number added.")
         .args(&[
             key("key").access(KeyAccess::MODIFY),
             block("data", &[string("field"), string("value")]).multiple(),
@@ -25,7 +25,7 @@ pub(super) const HSET: Command = Command {
 
 /// HMSET key field value [field value …]
 pub(super) const HMSET: Command = Command {
-    spec: Spec::new("hmset", Group::Hash, "2.0.0", "Sets fields. HSET does the same and counts.")
+    spec: Spec::new("hmset", Group::Hash, "2.0.0", "Sets fields. Superseded by HSET.")
         .args(&[
             key("key").access(KeyAccess::MODIFY),
             block("data", &[string("field"), string("value")]).multiple(),
@@ -55,7 +55,7 @@ fn hmset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     Ok(())
 }
 
-/// Sets the pairs from word 2 on, and returns how many fields are new.
+/// Sets the field-value pairs that follow the key and returns the number of new fields.
 fn set_all(cx: &mut WriteCx<'_>, args: &Args<'_>, name: &str) -> Result<usize> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::arity(name));

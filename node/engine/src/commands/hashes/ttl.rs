@@ -1,4 +1,4 @@
-//! Asking when fields expire. The rules are those of Redis 7.4.
+//! Commands that return the TTL of hash fields, with the semantics of Redis 7.4.
 
 use super::FIELDS;
 use crate::command::{Command, Run};
@@ -8,7 +8,7 @@ use crate::types::Hash;
 
 /// HTTL key FIELDS numfields field [field …]
 pub(super) const HTTL: Command = Command {
-    spec: Spec::new("httl", Group::Hash, "7.4.0", "Returns the seconds until fields expire.")
+    spec: Spec::new("httl", Group::Hash, "7.4.0", "Returns the TTL of hash fields in seconds.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ), FIELDS])
         .complexity(COMPLEXITY)
@@ -20,7 +20,7 @@ pub(super) const HTTL: Command = Command {
 
 /// HPTTL key FIELDS numfields field [field …]
 pub(super) const HPTTL: Command = Command {
-    spec: Spec::new("hpttl", Group::Hash, "7.4.0", "Returns the milliseconds until fields expire.")
+    spec: Spec::new("hpttl", Group::Hash, "7.4.0", "Returns the TTL of hash fields in milliseconds.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ), FIELDS])
         .complexity(COMPLEXITY)
@@ -34,7 +34,7 @@ pub(super) const HEXPIRETIME: Command = Command {
         "hexpiretime",
         Group::Hash,
         "7.4.0",
-        "Returns the second at which fields expire.",
+        "Returns the expiration time of hash fields as a Unix timestamp in seconds.",
     )
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)
@@ -48,7 +48,7 @@ pub(super) const HPEXPIRETIME: Command = Command {
         "hpexpiretime",
         Group::Hash,
         "7.4.0",
-        "Returns the millisecond at which fields expire.",
+        "Returns the expiration time of hash fields as a Unix timestamp in milliseconds.",
     )
     .args(&[key("key").access(KeyAccess::READ), FIELDS])
     .complexity(COMPLEXITY)

@@ -1,4 +1,4 @@
-//! Adding elements, and everything that was added elsewhere.
+//! `PFADD` and `PFMERGE`.
 
 use quoris_resp::Writer;
 
@@ -28,7 +28,7 @@ pub(super) const PFMERGE: Command = Command {
         "pfmerge",
         Group::HyperLogLog,
         "2.8.9",
-        "Adds to a HyperLogLog what was added to others.",
+        "Merges HyperLogLogs into one.",
     )
     .args(&[
         key("destkey").access(KeyAccess::UPDATE),
@@ -66,7 +66,7 @@ fn pfadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     Ok(())
 }
 
-/// Dense registers have their final size, so nothing is copied.
+/// Updates a dense `HyperLogLog` without copying it. Its size never changes.
 fn add_in_place(cx: &mut WriteCx<'_>, key: &Key<'_>, args: &Args<'_>) -> Result<bool> {
     let bytes = cx.grow_string(key, 0)?;
     let mut updated = false;
@@ -98,7 +98,7 @@ fn pfmerge(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     sketch.mark_stale();
     cx.charge(sketch.as_bytes().len().saturating_sub(cx.string(&key)?.map_or(0, StringRef::len)))?;
     store(cx, &key, &sketch)?;
-    // Merging is adding many elements at once, and announced as such.
+    // As in Redis, a merge publishes the `pfadd` event.
     cx.changed(&key, EventClass::String, "pfadd");
     reply.ok();
     Ok(())

@@ -1,7 +1,7 @@
-//! Counting elements.
+//! `PFCOUNT`.
 //!
-//! Redis writes the estimate into the value; here counting is a read, which any replica may answer.
-//! An estimate that came with the value is used as long as nothing is added.
+//! Redis caches the estimate in the value. In Quoris `PFCOUNT` is a pure read, so any replica can
+//! serve it. A cached estimate that was imported with the value is used until an element is added.
 
 use quoris_resp::Writer;
 
@@ -20,10 +20,10 @@ pub(super) const PFCOUNT: Command = Command {
         "pfcount",
         Group::HyperLogLog,
         "2.8.9",
-        "Estimates how many different elements were added to HyperLogLogs.",
+        "Returns the estimated cardinality of the union of HyperLogLogs.",
     )
     .args(&[key("key").multiple()])
-    .differs("Only reads: the count is not kept inside the value, whose bytes stay as they are.")
+    .differs("Read-only: the estimate is not cached in the value, so its bytes do not change.")
     .complexity("O(1) for one key, O(N) for N keys"),
     run: Run::Read(pfcount),
 };

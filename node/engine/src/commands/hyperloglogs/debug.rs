@@ -1,4 +1,4 @@
-//! Looking inside.
+//! `PFDEBUG` and `PFSELFTEST`.
 
 use alloc::format;
 use alloc::string::String;
@@ -23,7 +23,7 @@ pub(super) const PFDEBUG: Command = Command {
         "pfdebug",
         Group::HyperLogLog,
         "2.8.9",
-        "Shows or changes how a HyperLogLog is kept.",
+        "Inspects or converts the internal encoding of a HyperLogLog.",
     )
     .args(&[string("subcommand"), key("key")])
     .complexity("O(N)")
@@ -37,7 +37,7 @@ pub(super) const PFSELFTEST: Command = Command {
         "pfselftest",
         Group::HyperLogLog,
         "2.8.9",
-        "Checks on this machine that HyperLogLogs count as they should.",
+        "Runs a self-test of the HyperLogLog implementation.",
     )
     .complexity("O(1), but a few milliseconds")
     .flags(Flags::ADMIN),
@@ -87,13 +87,14 @@ fn make_dense(cx: &mut WriteCx<'_>, key: &Key<'_>, mut value: HyperLogLog) -> Re
     if value.as_ref().encoding() == RegisterEncoding::Sparse {
         value.make_dense()?;
         store(cx, key, &value)?;
-        // Replicas have to keep it so, too.
+        // Replicas must apply the conversion too.
         cx.changed_silently();
     }
     Ok(value)
 }
 
-/// The runs as text: `z` and `Z` for zeros in one and two bytes, `v:value,length` for others.
+/// Formats the sparse runs: `z` and `Z` for one-byte and two-byte zero runs, `v:value,length` for
+/// others.
 fn decode(value: HyperLogLogRef<'_>) -> Result<String, Corrupted> {
     let mut text = String::new();
     for run in value.runs() {
@@ -104,7 +105,7 @@ fn decode(value: HyperLogLogRef<'_>) -> Result<String, Corrupted> {
             (0, _) => write!(text, "{gap}Z:{}", run.len),
             (value, _) => write!(text, "{gap}v:{value},{}", run.len),
         };
-        written.expect("a string takes everything");
+        written.expect("writing to a String cannot fail");
     }
     Ok(text)
 }

@@ -1,4 +1,4 @@
-//! Commands that count different elements without keeping them.
+//! `HyperLogLog` commands for cardinality estimation.
 
 mod add;
 mod count;
@@ -28,7 +28,7 @@ impl From<Corrupted> for CommandError {
     }
 }
 
-/// The `HyperLogLog` that a string is.
+/// Interprets a string value as a `HyperLogLog`.
 fn read(string: StringRef<'_>) -> Result<HyperLogLogRef<'_>> {
     match string {
         StringRef::Bytes(bytes) => HyperLogLogRef::new(bytes).ok_or(NOT_HYPERLOGLOG),
@@ -36,11 +36,12 @@ fn read(string: StringRef<'_>) -> Result<HyperLogLogRef<'_>> {
     }
 }
 
-/// Stores a changed `HyperLogLog` under a key that keeps its expiry.
+/// Stores a modified `HyperLogLog`, preserving the key's TTL.
 fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, changed: &HyperLogLog) -> Result {
     let bytes = changed.as_bytes();
     cx.put_text(key, bytes, Expiry::Keep);
-    // Not for its length: clients see that the string was changed in place (`OBJECT ENCODING`).
+    // The length is already right. This call makes `OBJECT ENCODING` report a string modified in
+    // place.
     cx.grow_string(key, bytes.len())?;
     Ok(())
 }

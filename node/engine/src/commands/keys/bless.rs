@@ -1,4 +1,4 @@
-//! Keys that never make room for others.
+//! `BLESS`: protects keys from eviction.
 //!
 //! Source: <https://redis.io/docs/latest/commands/bless/>.
 
@@ -36,13 +36,13 @@ const fn change(name: &'static str, summary: &'static str) -> Spec {
 
 /// BLESS CLEAR key NO-EVICT
 const CLEAR: Command = Command {
-    spec: change("clear", "Lets a key make room for others again.").flags(Flags::FAST),
+    spec: change("clear", "Removes a key's protection from eviction.").flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| bless(cx, &args, reply, false)),
 };
 
 /// BLESS GET key
 const GET: Command = Command {
-    spec: Spec::new("get", Group::Generic, "8.12.0", "Tells what a key is protected from.")
+    spec: Spec::new("get", Group::Generic, "8.12.0", "Returns the protection flags of a key.")
         .sub_args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),
     run: Run::Read(get),
@@ -50,7 +50,7 @@ const GET: Command = Command {
 
 /// BLESS SCAN cursor NO-EVICT [COUNT count]
 const SCAN: Command = Command {
-    spec: Spec::new("scan", Group::Generic, "8.12.0", "Lists protected keys in steps.")
+    spec: Spec::new("scan", Group::Generic, "8.12.0", "Iterates over the protected keys.")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .sub_args(&[integer("cursor"), FLAG, integer("count").after("COUNT").optional()])
         .complexity(
@@ -61,13 +61,14 @@ const SCAN: Command = Command {
 
 /// BLESS SET key NO-EVICT
 const SET: Command = Command {
-    spec: change("set", "Keeps a key from making room for others.")
+    spec: change("set", "Protects a key from eviction.")
         .flags(Flags::DENYOOM.or(Flags::FAST))
-        .differs("Writes are refused at `maxmemory`, and not a quarter beyond, if only such keys are left."),
+        .differs("If only protected keys remain, writes are rejected at `maxmemory`, whereas Redis \
+         allows 25% more."),
     run: Run::Write(|cx, args, reply| bless(cx, &args, reply, true)),
 };
 
-/// How many keys a step looks at if nobody says.
+/// Number of keys that `BLESS SCAN` examines without a `COUNT` option.
 const LOOKS: usize = 1024;
 
 fn check_flag(word: &[u8]) -> Result {

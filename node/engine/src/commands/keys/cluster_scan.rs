@@ -1,12 +1,13 @@
-//! CLUSTERSCAN leads a client through the slots, and so from node to node.
+//! `CLUSTERSCAN`: iterates over the whole cluster, slot by slot.
 //!
 //! ```text
-//! cursor   0                          begins and ends
-//!          0-{tag}-0                  the beginning of the slot of the tag
-//!          <layout>-{tag}-<place>     the middle of a slot, as tables with this layout know it
+//! cursor   0                            starts and ends the scan
+//!          0-{tag}-0                    the start of the tag's slot
+//!          <layout>-{tag}-<position>    a position in the slot, valid for one hash seed
 //! ```
 //!
-//! A client hashes the cursor as if it were a key, and thereby asks the node that has the slot.
+//! A cluster client hashes the cursor like a key, so the hash tag routes each call to the slot's
+//! owner.
 
 use core::str;
 
@@ -30,7 +31,7 @@ pub(super) const CLUSTERSCAN: Command = Command {
         "clusterscan",
         Group::Cluster,
         "9.1.0",
-        "Lists the keys of all nodes in steps.",
+        "Iterates over the keys of the whole cluster.",
     )
     .args(&[
         string("cursor"),
@@ -50,17 +51,17 @@ const BAD_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range 
 const SLOT_TWICE: CommandError = CommandError::fixed("ERR SLOT option can only be specified once");
 const OTHER_SLOT: CommandError = CommandError::fixed("ERR Cursor slot mismatch");
 
-/// A tag of slot 0, as a number with six octal digits.
+/// A hash tag that maps to slot 0, written as six octal digits.
 const TAG_OF_0: u32 = 0o242_353;
 
-/// What is to be flipped in that number for each bit that is set in the number of a slot: the checksum
-/// behind slots is linear, so that changes of single bits add up.
+/// For each bit of a slot number, the mask to XOR into [`TAG_OF_0`]. This works because CRC16 is
+/// linear.
 const TAG_BITS: [u32; 14] = [
     0o240_607, 0o061_230, 0o041_324, 0o042_553, 0o200_233, 0o201_162, 0o221_743, 0o041_320,
     0o001_104, 0o041_657, 0o240_717, 0o061_010, 0o041_764, 0o240_571,
 ];
 
-/// Six digits that lie in a slot, as the tag of a key.
+/// Returns a number whose six octal digits form a hash tag for `slot`.
 fn tag(slot: u16) -> u32 {
     let bits = TAG_BITS.iter().enumerate().filter(|(bit, _)| slot >> bit & 1 == 1);
     bits.fold(TAG_OF_0, |tag, (_, flipped)| tag ^ flipped)
@@ -70,7 +71,7 @@ fn beginning_of(slot: u16) -> String {
     format!("0-{{{:06o}}}-0", tag(slot))
 }
 
-/// The layout and the place that a cursor names.
+/// Splits a cursor into its layout ID and position.
 fn parts(cursor: &[u8]) -> Option<(&str, u64)> {
     let (layout, rest) = str::from_utf8(cursor).ok()?.split_once("-{")?;
     let (tag, place) = rest.split_once("}-")?;
@@ -99,7 +100,8 @@ fn cluster_scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     Ok(())
 }
 
-/// Collects keys of the cursor's slot, and returns the next cursor if there is one.
+/// Collects keys from the cursor's slot. Returns the next cursor, or `None` when the scan is
+/// complete.
 fn step<'e>(
     cx: &ReadCx<'e>,
     cursor: &[u8],
@@ -127,7 +129,7 @@ fn step<'e>(
     if slot.number() < first {
         return Ok(Some(beginning_of(first)));
     }
-    // Places are hashes of keys, so that they mean the same wherever the seed is the same.
+    // Positions are key hashes, so they are valid on every node with the same hash seed.
     let hasher = cx.keyspace().hasher();
     let own = format!("{:08x}", hasher.hash(b"clusterscan") >> 32);
     let from = if layout == own { place } else { 0 };

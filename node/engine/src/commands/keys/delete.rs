@@ -1,4 +1,4 @@
-//! Removing keys.
+//! `DEL`, `UNLINK`, and the internal commands for expiration and eviction.
 
 use alloc::vec::Vec;
 
@@ -30,12 +30,14 @@ pub(super) const UNLINK: Command = Command {
     run: Run::Write(del),
 };
 
-/// How many fields of one hash, or members of one set, are removed by one `quoris.expire`, so that no entry takes long; a
-/// leader proposes another for what is left.
+/// Maximum number of hash fields or set members that one `quoris.expire` removes per key. This
+/// bounds the time to apply an entry. The leader proposes another for the rest.
 const PARTS_MAX: usize = 1000;
 
-/// quoris.expire key [key …]: what a leader proposes to remove keys whose time has come, fields of
-/// hashes and members of sets. What got another lifetime in the meantime stays.
+/// quoris.expire key [key …]
+///
+/// Proposed by the leader to delete expired keys, hash fields and set members. Anything whose TTL
+/// was extended in the meantime is kept.
 pub(super) const EXPIRE_NOW: Command = Command {
     spec: Spec::new("quoris.expire", Group::Generic, "0.1.0", "Removes keys that have expired.")
         .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
@@ -43,14 +45,16 @@ pub(super) const EXPIRE_NOW: Command = Command {
     run: Run::Write(expire_now),
 };
 
-/// quoris.evict key [key …]: what a leader proposes to make room for others. What is moving to another
-/// shard stays.
+/// quoris.evict key [key …]
+///
+/// Proposed by the leader to evict keys. Protected keys and keys in slots that the shard does not
+/// currently serve are kept.
 pub(super) const EVICT: Command = Command {
     spec: Spec::new(
         "quoris.evict",
         Group::Generic,
         "0.1.0",
-        "Removes keys to make room for others.",
+        "Evicts keys.",
     )
     .args(&[key("key").access(KeyAccess::REMOVE).multiple()])
     .flags(Flags::INTERNAL),

@@ -1,4 +1,4 @@
-//! Removing keys that another server has by now.
+//! The internal command that deletes keys after `MIGRATE` has transferred them.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -12,11 +12,12 @@ use crate::effects::EventClass;
 use crate::error::Result;
 use crate::spec::{Flags, Group, KeyAccess, Spec, block, key, string};
 
-/// quoris.departed key digest [key digest …]: what a leader proposes for keys that it has given to
-/// another server (`MIGRATE`). A key that has changed since stays: the other server has an older
-/// one.
+/// quoris.departed key digest [key digest …]
+///
+/// Proposed by the leader after `MIGRATE` has copied keys to another server. A key whose digest has
+/// changed since is kept, because the target has an older version.
 pub(super) const DEPARTED: Command = Command {
-    spec: Spec::new("quoris.departed", Group::Generic, "0.1.0", "Removes keys that moved away.")
+    spec: Spec::new("quoris.departed", Group::Generic, "0.1.0", "Deletes keys transferred by MIGRATE.")
         .args(&[
             block("departed", &[key("key").access(KeyAccess::REMOVE), string("digest")]).multiple()
         ])

@@ -1,4 +1,4 @@
-//! Values as bytes that another server can load.
+//! `DUMP` and the `RESTORE` commands, which use the RDB serialization format.
 
 use alloc::vec::Vec;
 
@@ -18,17 +18,17 @@ use crate::version::{BACKUP_COMMANDS, NOT_YET, RESOURCE_LIMITS};
 
 /// DUMP key
 pub(super) const DUMP: Command = Command {
-    spec: Spec::new("dump", Group::Generic, "2.6.0", "Returns a value as bytes for RESTORE.")
+    spec: Spec::new("dump", Group::Generic, "2.6.0", "Serializes a value for RESTORE.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
-        .differs("Writes version 11 of the format, which Redis loads from 7.2 on.")
+        .differs("Writes RDB version 11, which Redis 7.2 and later can load.")
         .complexity("O(1) to access the key and additional O(N*M) to serialize it, where N is the number of Redis objects composing the value and M their average size."),
     run: Run::Read(dump),
 };
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 pub(super) const RESTORE: Command = Command {
-    spec: Spec::new("restore", Group::Generic, "2.6.0", "Makes a key from the bytes of DUMP.")
+    spec: Spec::new("restore", Group::Generic, "2.6.0", "Creates a key from a DUMP payload.")
         .args(&[
             key("key").access(KeyAccess::OVERWRITE),
             integer("ttl"),
@@ -38,7 +38,8 @@ pub(super) const RESTORE: Command = Command {
             integer("seconds").after("IDLETIME").optional(),
             integer("frequency").after("FREQ").optional(),
         ])
-        .differs("`IDLETIME` and `FREQ` are checked and not used: how often a key is used is each node's own knowledge.")
+        .differs("`IDLETIME` and `FREQ` initialize access statistics that each node then tracks \
+         independently.")
         .flags(Flags::DENYOOM)
         .categories(Categories::DANGEROUS)
         .complexity("O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of Redis objects composing the value and M their average size.")
@@ -48,9 +49,9 @@ pub(super) const RESTORE: Command = Command {
 
 /// RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 ///
-/// What a Redis node sends to the node that a slot moves to.
+/// Sent by a Redis source node to the target of a slot migration.
 pub(super) const RESTORE_ASKING: Command = Command {
-    spec: Spec::new("restore-asking", Group::Server, "3.0.0", "Does what RESTORE does.")
+    spec: Spec::new("restore-asking", Group::Server, "3.0.0", "Variant of RESTORE used during slot migration.")
         .args(RESTORE.spec.args)
         .flags(Flags::DENYOOM.or(Flags::ASKING))
         .categories(Categories::DANGEROUS.or(Categories::KEYSPACE))

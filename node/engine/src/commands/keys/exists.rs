@@ -1,4 +1,4 @@
-//! Whether keys exist, and what they hold.
+//! `EXISTS`, `TOUCH` and `TYPE`.
 
 use quoris_resp::Writer;
 
@@ -19,7 +19,7 @@ pub(super) const EXISTS: Command = Command {
 
 /// TOUCH key [key …]
 pub(super) const TOUCH: Command = Command {
-    spec: Spec::new("touch", Group::Generic, "3.2.1", "Counts keys and marks them as used.")
+    spec: Spec::new("touch", Group::Generic, "3.2.1", "Updates the last access time of keys and returns how many exist.")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .args(&[key("key").access(KeyAccess::PEEK).multiple()])
         .flags(Flags::FAST)
@@ -29,13 +29,13 @@ pub(super) const TOUCH: Command = Command {
 
 /// TYPE key
 pub(super) const TYPE: Command = Command {
-    spec: Spec::new("type", Group::Generic, "1.0.0", "Names the type of the value at a key.")
+    spec: Spec::new("type", Group::Generic, "1.0.0", "Returns the type of a key's value.")
         .args(&[key("key").access(KeyAccess::PEEK)])
         .flags(Flags::FAST),
     run: Run::Read(kind),
 };
 
-/// A key that is named twice counts twice.
+/// A key that is listed twice is counted twice.
 fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     reply.count((1..args.len()).filter(|&word| cx.peek(&cx.key(&args, word)).is_some()).count());
     Ok(())

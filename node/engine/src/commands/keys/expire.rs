@@ -1,4 +1,4 @@
-//! Setting when keys expire.
+//! The `EXPIRE` family and `PERSIST`.
 
 use alloc::format;
 use alloc::string::String;
@@ -24,7 +24,7 @@ const KEY: Arg = key("key").access(KeyAccess::MODIFY);
 
 /// EXPIRE key seconds [NX | XX | GT | LT]
 pub(super) const EXPIRE: Command = Command {
-    spec: Spec::new("expire", Group::Generic, "1.0.0", "Lets a key expire in some seconds.")
+    spec: Spec::new("expire", Group::Generic, "1.0.0", "Sets the TTL of a key in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION])
         .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::Seconds, "expire")),
@@ -32,7 +32,7 @@ pub(super) const EXPIRE: Command = Command {
 
 /// PEXPIRE key milliseconds [NX | XX | GT | LT]
 pub(super) const PEXPIRE: Command = Command {
-    spec: Spec::new("pexpire", Group::Generic, "2.6.0", "Lets a key expire in some milliseconds.")
+    spec: Spec::new("pexpire", Group::Generic, "2.6.0", "Sets the TTL of a key in milliseconds.")
         .args(&[KEY, integer("milliseconds"), CONDITION])
         .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::Milliseconds, "pexpire")),
@@ -40,7 +40,7 @@ pub(super) const PEXPIRE: Command = Command {
 
 /// EXPIREAT key unix-time-seconds [NX | XX | GT | LT]
 pub(super) const EXPIREAT: Command = Command {
-    spec: Spec::new("expireat", Group::Generic, "1.2.0", "Lets a key expire at a second.")
+    spec: Spec::new("expireat", Group::Generic, "1.2.0", "Sets the expiration time of a key to a Unix timestamp in seconds.")
         .args(&[KEY, unix_time("unix-time-seconds"), CONDITION])
         .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| expire(cx, args, reply, TimeUnit::UnixSeconds, "expireat")),
@@ -48,7 +48,7 @@ pub(super) const EXPIREAT: Command = Command {
 
 /// PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]
 pub(super) const PEXPIREAT: Command = Command {
-    spec: Spec::new("pexpireat", Group::Generic, "2.6.0", "Lets a key expire at a millisecond.")
+    spec: Spec::new("pexpireat", Group::Generic, "2.6.0", "Sets the expiration time of a key to a Unix timestamp in milliseconds.")
         .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION])
         .flags(Flags::FAST),
     run: Run::Write(|cx, args, reply| {
@@ -58,7 +58,7 @@ pub(super) const PEXPIREAT: Command = Command {
 
 /// PERSIST key
 pub(super) const PERSIST: Command = Command {
-    spec: Spec::new("persist", Group::Generic, "2.2.0", "Lets a key live for ever.")
+    spec: Spec::new("persist", Group::Generic, "2.2.0", "Removes the TTL of a key.")
         .args(&[KEY])
         .flags(Flags::FAST),
     run: Run::Write(persist),
@@ -69,9 +69,9 @@ const NX_WITH_OTHERS: CommandError =
 const GT_WITH_LT: CommandError =
     CommandError::fixed("ERR GT and LT options at the same time are not compatible");
 
-/// Which changes of an expiry are wanted.
+/// The `NX`, `XX`, `GT` and `LT` options.
 #[derive(Clone, Copy, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "the options are four independent words")]
+#[allow(clippy::struct_excessive_bools, reason = "one field per command option")]
 struct Conditions {
     none_before: bool,
     some_before: bool,
@@ -102,7 +102,7 @@ impl Conditions {
         if wanted.later && wanted.earlier { Err(GT_WITH_LT) } else { Ok(wanted) }
     }
 
-    /// A key that lives for ever expires later than any other.
+    /// A key without a TTL is treated as expiring later than any other.
     fn hold(self, old: Option<u64>, new: i64) -> bool {
         !(self.none_before && old.is_some()
             || self.some_before && old.is_none()
@@ -131,7 +131,7 @@ fn expire(
     Ok(())
 }
 
-/// Sets the expiry of a key that exists; a time that has come deletes it.
+/// Sets the expiration time of an existing key. A time in the past deletes the key.
 fn set(cx: &mut WriteCx<'_>, key: &Key<'_>, at_ms: i64) {
     if at_ms <= cx.now_ms() as i64 {
         cx.remove(key);

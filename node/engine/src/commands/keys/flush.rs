@@ -1,4 +1,4 @@
-//! Emptying and exchanging databases.
+//! `FLUSHDB`, `FLUSHALL`, `SWAPDB` and the internal command that flushes a slot.
 
 use alloc::vec::Vec;
 
@@ -13,7 +13,7 @@ use crate::slot::Slot;
 use crate::spec::{Arg, Categories, Flags, Group, Spec, integer, one_of, token};
 use crate::version::{FAITHFUL, NOT_YET};
 
-/// How databases and slots are emptied.
+/// The optional `ASYNC | SYNC` argument of the flush commands.
 pub const MODE: Arg =
     one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional();
 
@@ -39,7 +39,9 @@ pub(super) const FLUSHALL: Command = Command {
     run: Run::Write(flushall),
 };
 
-/// quoris.flushslot slot: what a leader proposes for `CLUSTER FLUSHSLOT`.
+/// quoris.flushslot slot
+///
+/// Proposed by the leader for `CLUSTER FLUSHSLOT`.
 pub(super) const FLUSH_SLOT: Command = Command {
     spec: Spec::new("quoris.flushslot", Group::Generic, "0.1.0", "Removes all keys of a slot.")
         .args(&[integer("slot")])
@@ -49,7 +51,7 @@ pub(super) const FLUSH_SLOT: Command = Command {
 
 /// SWAPDB index1 index2
 pub(super) const SWAPDB: Command = Command {
-    spec: Spec::new("swapdb", Group::Server, "4.0.0", "Exchanges two databases.")
+    spec: Spec::new("swapdb", Group::Server, "4.0.0", "Swaps two databases.")
         .args(&[integer("index1"), integer("index2")])
         .flags(Flags::FAST)
         .categories(OF_KEYSPACE),
@@ -58,22 +60,22 @@ pub(super) const SWAPDB: Command = Command {
 
 const FIRST_INVALID: CommandError = CommandError::fixed("ERR invalid first DB index");
 const SLOTS_MOVE: CommandError =
-    CommandError::fixed("ERR databases cannot be exchanged while slots move to or from this shard");
+    CommandError::fixed("ERR databases cannot be swapped while slots are migrating to or from this shard");
 const NO_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
 const SECOND_INVALID: CommandError = CommandError::fixed("ERR invalid second DB index");
 
-/// Checks the mode behind the words that a command has anyway. Both are the same here: which thread
-/// frees the memory is not the engine's business.
+/// Validates the optional `ASYNC` or `SYNC` argument at `mode_index`. The engine treats both the
+/// same, because it does not decide which thread frees the memory.
 ///
 /// # Errors
-/// There is no such mode.
+/// Returns a syntax error for any other or additional argument.
 pub fn check_mode(args: &Args<'_>, words: usize) -> Result {
     let known = args.from(words).all(|word| is(word, "async") || is(word, "sync"));
     if known && args.len() <= words + 1 { Ok(()) } else { Err(SYNTAX) }
 }
 
-/// What is sealed cannot be removed here, and may have been sent already: the client has to wait until
-/// it is decided who has it.
+/// Rejects a flush while any slot is sealed. Its keys may already have been sent to the target, so
+/// the client must wait until the slot's owner is decided.
 fn check_slots(cx: &mut WriteCx<'_>) -> Result {
     if cx.keyspace_mut().is_any_sealed() { Err(SLOT_MOVES) } else { Ok(()) }
 }

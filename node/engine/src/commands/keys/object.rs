@@ -1,4 +1,4 @@
-//! What is known about a value besides the value.
+//! `OBJECT`: metadata about a key's value.
 
 use quoris_resp::Writer;
 
@@ -11,13 +11,13 @@ use crate::spec::{Group, KeyAccess, Spec, key};
 
 /// OBJECT subcommand
 pub(super) const OBJECT: Command = Command {
-    spec: Spec::new("object", Group::Generic, "2.2.3", "Tells how a value is kept.").arity(-2),
+    spec: Spec::new("object", Group::Generic, "2.2.3", "Inspects the internals of a key's value.").arity(-2),
     run: Run::Container(&[ENCODING, FREQ, HELP, IDLETIME, REFCOUNT]),
 };
 
 /// OBJECT ENCODING key
 const ENCODING: Command = Command {
-    spec: Spec::new("encoding", Group::Generic, "2.2.3", "Names the encoding of a value.")
+    spec: Spec::new("encoding", Group::Generic, "2.2.3", "Returns the internal encoding of a value.")
         .tips(&["nondeterministic_output"])
         .sub_args(&[key("key").access(KeyAccess::PEEK)]),
     run: Run::Read(encoding),
@@ -25,7 +25,7 @@ const ENCODING: Command = Command {
 
 /// OBJECT FREQ key
 const FREQ: Command = Command {
-    spec: Spec::new("freq", Group::Generic, "4.0.0", "Returns how often a key is used.")
+    spec: Spec::new("freq", Group::Generic, "4.0.0", "Returns the logarithmic access frequency counter of a key.")
         .tips(&["nondeterministic_output"])
         .sub_args(&[key("key").access(KeyAccess::PEEK)]),
     run: Run::Read(freq),
@@ -39,7 +39,7 @@ const HELP: Command = Command {
 
 /// OBJECT IDLETIME key
 const IDLETIME: Command = Command {
-    spec: Spec::new("idletime", Group::Generic, "2.2.3", "Returns the seconds since last use.")
+    spec: Spec::new("idletime", Group::Generic, "2.2.3", "Returns the seconds since a key was last accessed.")
         .tips(&["nondeterministic_output"])
         .sub_args(&[key("key").access(KeyAccess::PEEK)]),
     run: Run::Read(idletime),
@@ -47,9 +47,9 @@ const IDLETIME: Command = Command {
 
 /// OBJECT REFCOUNT key
 const REFCOUNT: Command = Command {
-    spec: Spec::new("refcount", Group::Generic, "2.2.3", "Returns how often a value is shared.")
+    spec: Spec::new("refcount", Group::Generic, "2.2.3", "Returns the reference count of a value.")
         .tips(&["nondeterministic_output"])
-        .differs("Always 1: no value is shared between keys.")
+        .differs("Always 1, because values are never shared between keys.")
         .sub_args(&[key("key").access(KeyAccess::PEEK)]),
     run: Run::Read(refcount),
 };
@@ -85,7 +85,7 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     helping::write(reply, TEXT)
 }
 
-/// Runs `show` on the entry of the key, or answers null.
+/// Calls `show` with the key's entry, or replies with null if the key does not exist.
 fn about(
     cx: &ReadCx<'_>,
     args: &Args<'_>,

@@ -1,4 +1,4 @@
-//! Giving a value another key or another database.
+//! `RENAME`, `RENAMENX`, `COPY` and `MOVE`.
 
 use quoris_resp::Writer;
 
@@ -13,14 +13,14 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key, token};
 
 /// RENAME key newkey
 pub(super) const RENAME: Command = Command {
-    spec: Spec::new("rename", Group::Generic, "1.0.0", "Renames a key, replacing another.")
+    spec: Spec::new("rename", Group::Generic, "1.0.0", "Renames a key, overwriting the destination.")
         .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::OVERWRITE)]),
     run: Run::Write(rename),
 };
 
 /// RENAMENX key newkey
 pub(super) const RENAMENX: Command = Command {
-    spec: Spec::new("renamenx", Group::Generic, "1.0.0", "Renames a key if the new one is free.")
+    spec: Spec::new("renamenx", Group::Generic, "1.0.0", "Renames a key only if the destination does not exist.")
         .args(&[key("key").access(KeyAccess::TAKE), key("newkey").access(KeyAccess::CREATE)])
         .flags(Flags::FAST),
     run: Run::Write(renamenx),
@@ -71,7 +71,7 @@ fn renamenx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
 }
 
 fn give_name(cx: &mut WriteCx<'_>, from: &Key<'_>, to: &Key<'_>) {
-    let entry = cx.take(from).expect("the caller saw it");
+    let entry = cx.take(from).expect("the caller checked that the key exists");
     let (expiry, raw, blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
     cx.put_anew(to, entry.into_value(), expiry);
     cx.mark_raw(to, raw);
@@ -131,7 +131,7 @@ fn move_key(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Res
     let key = cx.key(&args, 1);
     let moves = cx.entry(&key).is_some() && cx.in_database(db).entry(&key).is_none();
     if moves {
-        let entry = cx.take(&key).expect("it was just seen");
+        let entry = cx.take(&key).expect("the key exists");
         let (expiry, raw, blessed) = (expiry_of(&entry), entry.is_raw(), entry.is_blessed());
         let mut target = cx.in_database(db);
         target.put(&key, entry.into_value(), expiry);

@@ -1,4 +1,4 @@
-//! Asking when keys expire.
+//! `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`.
 
 use quoris_resp::Writer;
 
@@ -10,7 +10,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 
 /// TTL key
 pub(super) const TTL: Command = Command {
-    spec: Spec::new("ttl", Group::Generic, "1.0.0", "Returns the seconds until a key expires.")
+    spec: Spec::new("ttl", Group::Generic, "1.0.0", "Returns the TTL of a key in seconds.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
@@ -19,7 +19,7 @@ pub(super) const TTL: Command = Command {
 
 /// PTTL key
 pub(super) const PTTL: Command = Command {
-    spec: Spec::new("pttl", Group::Generic, "2.6.0", "Returns the milliseconds until expiry.")
+    spec: Spec::new("pttl", Group::Generic, "2.6.0", "Returns the TTL of a key in milliseconds.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
@@ -28,7 +28,7 @@ pub(super) const PTTL: Command = Command {
 
 /// EXPIRETIME key
 pub(super) const EXPIRETIME: Command = Command {
-    spec: Spec::new("expiretime", Group::Generic, "7.0.0", "Returns the second of expiry.")
+    spec: Spec::new("expiretime", Group::Generic, "7.0.0", "Returns the expiration time of a key as a Unix timestamp in seconds.")
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| answer(cx, args, reply, |at, _| (at + 500) / 1000)),
@@ -36,13 +36,14 @@ pub(super) const EXPIRETIME: Command = Command {
 
 /// PEXPIRETIME key
 pub(super) const PEXPIRETIME: Command = Command {
-    spec: Spec::new("pexpiretime", Group::Generic, "7.0.0", "Returns the millisecond of expiry.")
+    spec: Spec::new("pexpiretime", Group::Generic, "7.0.0", "Returns the expiration time of a key as a Unix timestamp in milliseconds.")
         .args(&[key("key").access(KeyAccess::READ)])
         .flags(Flags::FAST),
     run: Run::Read(|cx, args, reply| answer(cx, args, reply, |at, _| at)),
 };
 
-/// -2 for a key that is missing, -1 for one that lives for ever.
+/// Replies -2 if the key is missing, -1 if it has no TTL, and otherwise
+/// `convert(expire_at_ms, now_ms)`.
 fn answer(
     cx: &ReadCx<'_>,
     args: Args<'_>,

@@ -1,4 +1,4 @@
-//! Walking the keyspace.
+//! `KEYS`, `SCAN`, `RANDOMKEY` and `DBSIZE`.
 
 use core::ops::ControlFlow;
 
@@ -27,7 +27,7 @@ pub(super) const KEYS: Command = Command {
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
 pub(super) const SCAN: Command = Command {
-    spec: Spec::new("scan", Group::Generic, "2.8.0", "Lists keys in steps.")
+    spec: Spec::new("scan", Group::Generic, "2.8.0", "Iterates over the keys of the database.")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .args(&[
             integer("cursor"),
@@ -41,7 +41,7 @@ pub(super) const SCAN: Command = Command {
 
 /// RANDOMKEY
 pub(super) const RANDOMKEY: Command = Command {
-    spec: Spec::new("randomkey", Group::Generic, "1.0.0", "Returns some key.").tips(&[
+    spec: Spec::new("randomkey", Group::Generic, "1.0.0", "Returns a random key.").tips(&[
         "request_policy:all_shards",
         "response_policy:special",
         "nondeterministic_output",
@@ -58,8 +58,8 @@ pub(super) const DBSIZE: Command = Command {
     run: Run::Read(dbsize),
 };
 
-/// How often RANDOMKEY draws, and about how many keys it looks at, before it looks for any key that
-/// has not expired.
+/// Limits on random attempts and on keys examined, after which `RANDOMKEY` falls back to the first
+/// unexpired key.
 const DRAWS: usize = 100;
 const LOOKS: usize = 4096;
 
@@ -93,7 +93,7 @@ fn keys(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// Which keys a scan shows, and how many it looks at.
+/// The `MATCH`, `TYPE` and `COUNT` options of a keyspace scan.
 pub(super) struct Filter<'a> {
     pub(super) pattern: Option<&'a [u8]>,
     kind: Option<&'a [u8]>,
@@ -101,7 +101,8 @@ pub(super) struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Reads the options behind the cursor; `other` gets those that SCAN does not have.
+    /// Parses the options after the cursor. Options that `SCAN` does not have are passed to
+    /// `other`.
     pub(super) fn parse(
         args: &Args<'a>,
         mut other: impl FnMut(&[u8], &[u8]) -> Result,
@@ -143,7 +144,7 @@ fn scan(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// Writes what a step of a scan has found, and where to go on.
+/// Writes a scan reply: the next cursor and the keys.
 pub(super) fn write_page(reply: &mut Writer<'_>, next: u64, found: &[&[u8]]) {
     reply.array(2);
     reply.bulk(itoa::Buffer::new().format(next).as_bytes());
@@ -159,7 +160,8 @@ fn randomkey(cx: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// A key that has expired is still counted: after some unlucky draws, the first one that has not.
+/// Picks a random unexpired key. Expired keys may still be stored, so after too many misses this
+/// returns the first unexpired key.
 fn random_entry<'e>(cx: &ReadCx<'e>) -> Option<&'e Entry> {
     let (database, hasher) = (cx.database(), cx.keyspace().hasher());
     if database.is_empty() {

@@ -1,4 +1,4 @@
-//! The forms of popping and moving whose clients wait where there is nothing.
+//! Blocking list commands.
 
 use quoris_resp::Writer;
 
@@ -18,7 +18,7 @@ const SIDES: &[Arg] = &[token("left", "LEFT"), token("right", "RIGHT")];
 
 /// BLPOP key [key …] timeout
 pub(super) const BLPOP: Command = Command {
-    spec: Spec::new("blpop", Group::List, "2.0.0", "Takes the first element, or waits for one.")
+    spec: Spec::new("blpop", Group::List, "2.0.0", "Removes and returns the first element of a list, blocking until one is available.")
         .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
         .complexity("O(N) where N is the number of provided keys.")
         .flags(WAITS),
@@ -27,7 +27,7 @@ pub(super) const BLPOP: Command = Command {
 
 /// BRPOP key [key …] timeout
 pub(super) const BRPOP: Command = Command {
-    spec: Spec::new("brpop", Group::List, "2.0.0", "Takes the last element, or waits for one.")
+    spec: Spec::new("brpop", Group::List, "2.0.0", "Removes and returns the last element of a list, blocking until one is available.")
         .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
         .complexity("O(N) where N is the number of provided keys.")
         .flags(WAITS),
@@ -36,7 +36,7 @@ pub(super) const BRPOP: Command = Command {
 
 /// BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]
 pub(super) const BLMPOP: Command = Command {
-    spec: Spec::new("blmpop", Group::List, "7.0.0", "Takes several elements, or waits for some.")
+    spec: Spec::new("blmpop", Group::List, "7.0.0", "Pops elements from the first non-empty list, blocking until one is available.")
         .args(&[
             double("timeout"),
             integer("numkeys"),
@@ -44,14 +44,14 @@ pub(super) const BLMPOP: Command = Command {
             one_of("where", SIDES),
             integer("count").after("COUNT").optional(),
         ])
-        .complexity("O(N+M) where N is the number of keys and M that of elements removed")
+        .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
         .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
     run: Run::Write(blmpop),
 };
 
 /// BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout
 pub(super) const BLMOVE: Command = Command {
-    spec: Spec::new("blmove", Group::List, "6.2.0", "Moves an element, or waits for one.")
+    spec: Spec::new("blmove", Group::List, "6.2.0", "Moves an element from one list to another, blocking until one is available.")
         .args(&[
             key("source").access(KeyAccess::TAKE),
             key("destination").access(KeyAccess::INSERT),
@@ -65,7 +65,8 @@ pub(super) const BLMOVE: Command = Command {
 
 /// BRPOPLPUSH source destination timeout
 pub(super) const BRPOPLPUSH: Command = Command {
-    spec: Spec::new("brpoplpush", Group::List, "2.2.0", "Moves the last element, or waits.")
+    spec: Spec::new("brpoplpush", Group::List, "2.2.0", "Moves the last element of a list to the head of another, blocking until one is \
+     available.")
         .args(&[
             key("source").access(KeyAccess::TAKE),
             key("destination").access(KeyAccess::INSERT),
@@ -108,8 +109,8 @@ fn brpoplpush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     move_one(cx, &args, reply, End::Back, End::Front)
 }
 
-/// Only what is wrong with the source is nothing to move: a destination of another type is the
-/// client's mistake, as soon as there is something to move.
+/// Only the state of the source can make the client block. A destination of the wrong type is an
+/// error once there is an element to move.
 fn move_one(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,

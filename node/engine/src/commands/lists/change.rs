@@ -1,4 +1,4 @@
-//! Changing elements inside a list.
+//! `LSET`, `LINSERT`, `LREM` and `LTRIM`.
 
 use quoris_resp::Writer;
 
@@ -23,7 +23,7 @@ pub(super) const LSET: Command = Command {
 
 /// LINSERT key BEFORE | AFTER pivot element
 pub(super) const LINSERT: Command = Command {
-    spec: Spec::new("linsert", Group::List, "2.2.0", "Puts an element beside another one.")
+    spec: Spec::new("linsert", Group::List, "2.2.0", "Inserts an element before or after a pivot element.")
         .args(&[
             key("key").access(KeyAccess::INSERT),
             one_of("where", &[token("before", "BEFORE"), token("after", "AFTER")]),
@@ -37,7 +37,7 @@ pub(super) const LINSERT: Command = Command {
 
 /// LREM key count element
 pub(super) const LREM: Command = Command {
-    spec: Spec::new("lrem", Group::List, "1.0.0", "Removes equal elements from a list.")
+    spec: Spec::new("lrem", Group::List, "1.0.0", "Removes occurrences of an element from a list.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), integer("count"), string("element")])
         .complexity("O(N) where N is the length of the list"),
     run: Run::Write(lrem),
@@ -45,7 +45,7 @@ pub(super) const LREM: Command = Command {
 
 /// LTRIM key start stop
 pub(super) const LTRIM: Command = Command {
-    spec: Spec::new("ltrim", Group::List, "1.0.0", "Keeps the elements between two indexes.")
+    spec: Spec::new("ltrim", Group::List, "1.0.0", "Trims a list to a range of indexes.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), integer("start"), integer("stop")])
         .complexity("O(N) where N is the number of elements removed"),
     run: Run::Write(ltrim),

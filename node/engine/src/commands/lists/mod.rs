@@ -44,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
     rotate::RPOPLPUSH,
 ];
 
-/// `LEFT` or `RIGHT`.
+/// Parses `LEFT` or `RIGHT`.
 fn parse_end(word: &[u8]) -> Result<End> {
     if options::is(word, "left") {
         Ok(End::Front)
@@ -55,13 +55,14 @@ fn parse_end(word: &[u8]) -> Result<End> {
     }
 }
 
-/// The index that a client means: negative ones count from the end.
+/// Converts a possibly negative index to an offset from the head. Returns `None` if it is out of
+/// range.
 fn resolve(index: i64, len: usize) -> Option<usize> {
     let index = if index < 0 { index.checked_add(len as i64)? } else { index };
     usize::try_from(index).ok().filter(|&index| index < len)
 }
 
-/// The part of a list between two indexes, both included: where it begins and how long it is.
+/// Converts an inclusive index range to a start offset and a length, clamped to the list.
 fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let from_end = |index: i64| if index < 0 { index.saturating_add(len as i64) } else { index };
     let start = from_end(start).max(0) as usize;
@@ -83,8 +84,7 @@ const fn push_event(end: End) -> &'static str {
     }
 }
 
-/// Adds elements at one of the ends of a list, which is made if there is none, and returns the new
-/// length.
+/// Pushes elements onto one end of a list, creating it if necessary. Returns the new length.
 fn push<'a>(
     cx: &mut WriteCx<'_>,
     key: &Key<'_>,
@@ -100,7 +100,8 @@ fn push<'a>(
     Ok(len)
 }
 
-/// Announces that elements were removed from a list, and removes the list if it was emptied.
+/// Finishes a removal: updates the encoding, publishes `event`, and deletes the key if the list is
+/// empty.
 fn removed(cx: &mut WriteCx<'_>, key: &Key<'_>, event: &'static str) -> Result {
     let limits = ListLimits::new(cx.settings());
     let emptied = cx.get_mut::<List>(key)?.is_some_and(|list| {

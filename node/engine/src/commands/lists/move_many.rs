@@ -1,6 +1,4 @@
-//! Moving several elements from one list to another.
-//!
-//! The rules are Redis 8.10's.
+//! `LMOVEM` and `BLMOVEM`: move several elements between lists, with the semantics of Redis 8.10.
 
 use alloc::vec::Vec;
 
@@ -44,7 +42,7 @@ pub(super) const LMOVEM: Command = Command {
 /// BLMOVEM source destination LEFT | RIGHT LEFT | RIGHT timeout
 /// [COUNT count | EXACTLY exactly OBO | BULK]
 pub(super) const BLMOVEM: Command = Command {
-    spec: Spec::new("blmovem", Group::List, "8.10.0", "Moves elements, or waits for them.")
+    spec: Spec::new("blmovem", Group::List, "8.10.0", "Moves elements from one list to another, blocking until enough are available.")
         .args(&[
             SOURCE,
             DESTINATION,
@@ -60,19 +58,19 @@ pub(super) const BLMOVEM: Command = Command {
 
 const COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
 
-/// Which elements are wanted, and how they are to stand at the destination.
+/// The parsed arguments of `LMOVEM` and `BLMOVEM`.
 struct Wanted {
     from: End,
     to: End,
-    /// The fewest that are worth moving, and the most.
+    /// Nothing is moved if the source has fewer elements than this.
     least: usize,
     most: usize,
-    /// They go one after the other, so that the last one comes to stand at the very end.
+    /// `OBO`: elements are pushed one at a time, so the last one moved ends up outermost.
     one_by_one: bool,
 }
 
 impl Wanted {
-    /// Reads the sides, and from word `at` on how many.
+    /// Parses both ends, and the count options starting at index `at`.
     fn parse(args: &Args<'_>, at: usize) -> Result<Wanted> {
         let (from, to) = (parse_end(args.get(3))?, parse_end(args.get(4))?);
         let mut wanted = Wanted { from, to, least: 1, most: 1, one_by_one: true };
@@ -107,14 +105,15 @@ fn lmovem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 fn blmovem(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let wanted = Wanted::parse(&args, 6)?;
     blocking::timeout(args.get(5), cx.now_ms())?;
-    // As for BLMOVE, only what is wrong with the source is nothing to move.
+    // As for `BLMOVE`, only the state of the source can make the client block.
     if !matches!(cx.get::<List>(&cx.key(&args, 1)), Ok(Some(list)) if list.len() >= wanted.least) {
         cx.found_nothing();
     }
     move_elements(cx, &args, &wanted, reply)
 }
 
-/// Moves elements and writes them as they stand at the destination, or null if there are too few.
+/// Moves the elements and replies with them in destination order, or with null if there are too
+/// few.
 fn move_elements(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
@@ -130,14 +129,14 @@ fn move_elements(
     cx.get::<List>(&destination)?;
     let count = wanted.most.min(len);
     let first = if wanted.from == End::Front { 0 } else { len - count };
-    let list = cx.get_mut::<List>(&source)?.expect("it was just there");
+    let list = cx.get_mut::<List>(&source)?.expect("the source exists");
     let mut elements: Vec<Vec<u8>> = list.range(first, count).map(Element::to_vec).collect();
     let chunks = list.remove(first, count);
     cx.discard(chunks);
     if wanted.one_by_one && wanted.from == wanted.to {
         elements.reverse();
     }
-    // The source may be empty now, and may be the destination: it is removed only afterwards.
+    // The source may also be the destination, so an emptied source is deleted only after the push.
     let texts = elements.iter().map(Vec::as_slice);
     match wanted.to {
         End::Front => push(cx, &destination, End::Front, texts.rev())?,

@@ -1,4 +1,4 @@
-//! Taking elements from the ends.
+//! `LPOP`, `RPOP` and `LMPOP`.
 
 use quoris_resp::Writer;
 
@@ -14,7 +14,7 @@ use crate::types::{End, List, ListLimits};
 
 /// LPOP key [count]
 pub(super) const LPOP: Command = Command {
-    spec: Spec::new("lpop", Group::List, "1.0.0", "Removes the first elements, and returns them.")
+    spec: Spec::new("lpop", Group::List, "1.0.0", "Removes and returns the first elements of a list.")
         .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
         .complexity("O(N) where N is the number of elements removed")
         .flags(Flags::FAST),
@@ -23,7 +23,7 @@ pub(super) const LPOP: Command = Command {
 
 /// RPOP key [count]
 pub(super) const RPOP: Command = Command {
-    spec: Spec::new("rpop", Group::List, "1.0.0", "Removes the last elements, and returns them.")
+    spec: Spec::new("rpop", Group::List, "1.0.0", "Removes and returns the last elements of a list.")
         .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
         .complexity("O(N) where N is the number of elements removed")
         .flags(Flags::FAST),
@@ -32,14 +32,14 @@ pub(super) const RPOP: Command = Command {
 
 /// LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]
 pub(super) const LMPOP: Command = Command {
-    spec: Spec::new("lmpop", Group::List, "7.0.0", "Takes elements from the first list with any.")
+    spec: Spec::new("lmpop", Group::List, "7.0.0", "Pops elements from the first non-empty list.")
         .args(&[
             integer("numkeys"),
             key("key").multiple().access(KeyAccess::TAKE),
             one_of("where", &[token("left", "LEFT"), token("right", "RIGHT")]),
             integer("count").after("COUNT").optional(),
         ])
-        .complexity("O(N+M) where N is the number of keys and M that of elements removed")
+        .complexity("O(N+M) where N is the number of keys and M the number of elements removed")
         .flags(Flags::MOVABLE_KEYS),
     run: Run::Write(lmpop),
 };
@@ -85,7 +85,8 @@ fn lmpop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     pop_first(cx, &args, &wanted, reply).map(drop)
 }
 
-/// Takes elements from the first list that has any, and writes them, or null. False if none has.
+/// Pops from the first non-empty list and writes the reply. Replies with null and returns `false`
+/// if all are empty.
 pub(super) fn pop_first(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
@@ -107,8 +108,8 @@ pub(super) fn pop_first(
     Ok(false)
 }
 
-/// Removes up to `count` elements from a list, and writes them from the end inwards, after what
-/// `begin` writes for a list of so many elements. False if there is no list.
+/// Pops up to `count` elements and writes them in pop order, after calling `write_header` with the
+/// list's length. Returns `false` if the key does not exist.
 pub(super) fn take(
     cx: &mut WriteCx<'_>,
     key: &Key<'_>,

@@ -1,4 +1,4 @@
-//! Looking for elements.
+//! `LPOS`.
 
 use quoris_resp::Writer;
 
@@ -11,7 +11,7 @@ use crate::types::{End, List};
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
 pub(super) const LPOS: Command = Command {
-    spec: Spec::new("lpos", Group::List, "6.0.6", "Returns the indexes of equal elements.")
+    spec: Spec::new("lpos", Group::List, "6.0.6", "Returns the indexes of matching elements in a list.")
         .args(&[
             key("key"),
             string("element"),
@@ -19,7 +19,7 @@ pub(super) const LPOS: Command = Command {
             integer("num-matches").after("COUNT").optional(),
             integer("len").after("MAXLEN").optional(),
         ])
-        .complexity("O(N) where N is the number of elements looked at"),
+        .complexity("O(N) where N is the number of elements scanned"),
     run: Run::Read(lpos),
 };
 
@@ -30,14 +30,14 @@ const ZERO_RANK: CommandError = CommandError::fixed(
 const NEGATIVE_COUNT: CommandError = CommandError::fixed("ERR COUNT can't be negative");
 const NEGATIVE_MAXLEN: CommandError = CommandError::fixed("ERR MAXLEN can't be negative");
 
-/// What to look for besides the element.
+/// The `RANK`, `COUNT` and `MAXLEN` options.
 struct Search {
     from: End,
-    /// How many matches to pass over.
+    /// Number of matches to skip.
     skipped: usize,
-    /// How many to return; `None` is one, without an array around it.
+    /// Maximum number of matches to return. `None` returns a single index instead of an array.
     wanted: Option<usize>,
-    /// How many elements to look at.
+    /// Maximum number of elements to scan.
     looked_at: usize,
 }
 
@@ -83,7 +83,7 @@ fn parse(args: &Args<'_>) -> Result<Search> {
     Ok(search)
 }
 
-/// A number that limits something; 0 does not.
+/// Parses a non-negative limit, where 0 means unlimited.
 fn limit(text: &[u8], error: CommandError) -> Result<usize> {
     match usize::try_from(options::integer_or(text, error.clone())?) {
         Ok(0) => Ok(usize::MAX),

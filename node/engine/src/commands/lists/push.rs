@@ -1,4 +1,4 @@
-//! Adding elements at the ends.
+//! `LPUSH`, `RPUSH`, `LPUSHX` and `RPUSHX`.
 
 use quoris_resp::Writer;
 
@@ -11,7 +11,7 @@ use crate::types::{End, List};
 
 /// LPUSH key element [element …]
 pub(super) const LPUSH: Command = Command {
-    spec: Spec::new("lpush", Group::List, "1.0.0", "Puts elements before the first of a list.")
+    spec: Spec::new("lpush", Group::List, "1.0.0", "Prepends elements to a list.")
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
         .complexity("O(N) where N is the number of elements added")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
@@ -20,7 +20,7 @@ pub(super) const LPUSH: Command = Command {
 
 /// RPUSH key element [element …]
 pub(super) const RPUSH: Command = Command {
-    spec: Spec::new("rpush", Group::List, "1.0.0", "Puts elements behind the last of a list.")
+    spec: Spec::new("rpush", Group::List, "1.0.0", "Appends elements to a list.")
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
         .complexity("O(N) where N is the number of elements added")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
@@ -29,7 +29,7 @@ pub(super) const RPUSH: Command = Command {
 
 /// LPUSHX key element [element …]
 pub(super) const LPUSHX: Command = Command {
-    spec: Spec::new("lpushx", Group::List, "2.2.0", "Does what LPUSH does if the list exists.")
+    spec: Spec::new("lpushx", Group::List, "2.2.0", "Prepends elements to a list only if it exists.")
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
         .complexity("O(N) where N is the number of elements added")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
@@ -38,7 +38,7 @@ pub(super) const LPUSHX: Command = Command {
 
 /// RPUSHX key element [element …]
 pub(super) const RPUSHX: Command = Command {
-    spec: Spec::new("rpushx", Group::List, "2.2.0", "Does what RPUSH does if the list exists.")
+    spec: Spec::new("rpushx", Group::List, "2.2.0", "Appends elements to a list only if it exists.")
         .args(&[key("key").access(KeyAccess::INSERT), string("element").multiple()])
         .complexity("O(N) where N is the number of elements added")
         .flags(Flags::DENYOOM.or(Flags::FAST)),

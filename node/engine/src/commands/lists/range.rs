@@ -1,4 +1,4 @@
-//! Reading elements by index.
+//! `LLEN`, `LINDEX` and `LRANGE`.
 
 use quoris_resp::Writer;
 

@@ -1,4 +1,4 @@
-//! Moving an element from one list to another.
+//! `LMOVE` and `RPOPLPUSH`.
 
 use alloc::vec::Vec;
 
@@ -26,7 +26,7 @@ pub(super) const LMOVE: Command = Command {
 
 /// RPOPLPUSH source destination
 pub(super) const RPOPLPUSH: Command = Command {
-    spec: Spec::new("rpoplpush", Group::List, "1.2.0", "Moves the last element to another list.")
+    spec: Spec::new("rpoplpush", Group::List, "1.2.0", "Moves the last element of a list to the head of another.")
         .args(&[
             key("source").access(KeyAccess::TAKE),
             key("destination").access(KeyAccess::INSERT),
@@ -44,7 +44,7 @@ fn rpoplpush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Re
     rotate(cx, &args, reply, End::Back, End::Front)
 }
 
-/// Moves an element and writes it, or null if there is none.
+/// Moves one element and replies with it, or with null if the source does not exist.
 pub(super) fn rotate(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,
@@ -58,10 +58,10 @@ pub(super) fn rotate(
         return Ok(());
     }
     cx.get::<List>(&destination)?;
-    let list = cx.get_mut::<List>(&source)?.expect("it was just there");
+    let list = cx.get_mut::<List>(&source)?.expect("the source exists");
     let (element, chunks) = take(list, from);
     cx.discard(chunks);
-    // The source may be empty now, and may be the destination: it is removed only afterwards.
+    // The source may also be the destination, so an emptied source is deleted only after the push.
     push(cx, &destination, to, [element.as_slice()].into_iter())?;
     reply.bulk(&element);
     removed(cx, &source, pop_event(from))

@@ -1,4 +1,4 @@
-//! Running scripts.
+//! `EVAL`, `EVALSHA` and their read-only variants.
 
 use alloc::format;
 use alloc::rc::Rc;
@@ -27,7 +27,7 @@ const REST: [Arg; 3] =
 
 /// EVAL script numkeys [key ...] [arg ...]
 pub(super) const EVAL: Command = Command {
-    spec: Spec::new("eval", Group::Scripting, "2.6.0", "Runs a script.")
+    spec: Spec::new("eval", Group::Scripting, "2.6.0", "Executes a Lua script.")
         .args(&[string("script"), REST[0], REST[1], REST[2]])
         .complexity("Depends on the script that is executed.")
         .flags(FLAGS)
@@ -37,7 +37,7 @@ pub(super) const EVAL: Command = Command {
 
 /// EVALSHA sha1 numkeys [key ...] [arg ...]
 pub(super) const EVALSHA: Command = Command {
-    spec: Spec::new("evalsha", Group::Scripting, "2.6.0", "Runs a script of the cache.")
+    spec: Spec::new("evalsha", Group::Scripting, "2.6.0", "Executes a cached script by its SHA-1 digest.")
         .args(&[string("sha1"), REST[0], REST[1], REST[2]])
         .complexity("Depends on the script that is executed.")
         .flags(FLAGS)
@@ -47,11 +47,11 @@ pub(super) const EVALSHA: Command = Command {
 
 /// `EVAL_RO` script numkeys [key ...] [arg ...]
 pub(super) const EVAL_RO: Command = Command {
-    spec: Spec::new("eval_ro", Group::Scripting, "7.0.0", "Runs a script that only reads.")
+    spec: Spec::new("eval_ro", Group::Scripting, "7.0.0", "Executes a read-only Lua script.")
         .args(&[string("script"), REST[0], REST[1], REST[2]])
         .complexity("Depends on the script that is executed.")
         .differs(
-            "Only reads: the script is kept for `EVALSHA_RO` on this node, and not for others.",
+            "Runs as a read, so the script is cached for `EVALSHA_RO` only on this node.",
         )
         .flags(FLAGS),
     run: Run::Read(eval_ro),
@@ -63,7 +63,7 @@ pub(super) const EVALSHA_RO: Command = Command {
         "evalsha_ro",
         Group::Scripting,
         "7.0.0",
-        "Runs a script of the cache that only reads.",
+        "Executes a cached read-only script by its SHA-1 digest.",
     )
     .args(&[string("sha1"), REST[0], REST[1], REST[2]])
     .complexity("Depends on the script that is executed.")
@@ -81,7 +81,7 @@ const NEEDS_MEMORY: CommandError = CommandError::fixed(
 const NO_CLUSTER: CommandError =
     CommandError::fixed("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 
-/// How long the name of a script is.
+/// Length of a SHA-1 digest in hexadecimal.
 const SHA_TEXT_BYTES: usize = 40;
 
 fn eval(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
@@ -124,8 +124,8 @@ fn evalsha_ro(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     read(cx, &script, parameters, reply)
 }
 
-/// Which script a request names, and with what; a name of another length fails before the rest is
-/// looked at.
+/// Parses the digest and parameters of `EVALSHA`. A digest of the wrong length fails before the
+/// other arguments are checked.
 fn named(args: Args<'_>) -> Result<(Option<Sha>, Parameters<'_>)> {
     if args[1].len() != SHA_TEXT_BYTES {
         return Err(NO_SCRIPT);
@@ -133,7 +133,7 @@ fn named(args: Args<'_>) -> Result<(Option<Sha>, Parameters<'_>)> {
     Ok((Sha::parse(&args[1]), Parameters::of(args)?))
 }
 
-/// A script that a read may run: one of the cache, or one that another read brought to this node.
+/// Looks up a script for a read: first in the replicated cache, then in this node's local cache.
 fn seen(cx: &ReadCx<'_>, sha: &Sha) -> Option<Rc<Script>> {
     let cached = cx.scripting.cache.get(sha);
     cached.or_else(|| cx.scripting.seen_by_reads.borrow_mut().used(sha))
@@ -174,7 +174,7 @@ pub(in crate::commands) fn read(
     cx.scripting.borrow_host()?.get().run(script, parameters, &mut calls, reply)
 }
 
-/// Whether a script that states what it needs could not write now.
+/// Returns whether `maxmemory` prevents a script with declared flags from running.
 fn lacks_memory(settings: &Settings, flags: ScriptFlags) -> bool {
     let unconcerned = [ScriptFlags::UNSTATED, ScriptFlags::ALLOW_OOM, ScriptFlags::NO_WRITES];
     settings.out_of_memory && !unconcerned.iter().any(|stated| flags.has(*stated))
@@ -185,7 +185,7 @@ fn check_cluster(settings: &Settings, flags: ScriptFlags) -> Result {
     if refused { Err(NO_CLUSTER) } else { Ok(()) }
 }
 
-/// Lends the host to `act` while the rest of the context stays usable.
+/// Takes the script host out of the context for the duration of `f`, so that `f` can borrow both.
 pub(in crate::commands) fn with_host<T>(
     cx: &mut WriteCx<'_>,
     act: impl FnOnce(&mut WriteCx<'_>, &mut dyn ScriptHost) -> Result<T>,

@@ -1,4 +1,4 @@
-//! Scripts and functions.
+//! Lua scripting commands: the `EVAL` family and `SCRIPT`.
 
 pub(super) mod eval;
 pub(super) mod script;
@@ -9,8 +9,8 @@ use crate::command::{Command, Run};
 pub(super) const COMMANDS: &[Command] =
     &[eval::EVAL, eval::EVALSHA, eval::EVAL_RO, eval::EVALSHA_RO, script::SCRIPT, user::USER];
 
-/// What runs as a read in place of a command about scripts, of this name in this container: where the
-/// script never writes, and on a node that does not lead its shard.
+/// Returns the read-only variant of a scripting command. It replaces the command when the script
+/// never writes, or when the node is not its shard's leader.
 pub fn as_read(container: Option<&str>, name: &str) -> Option<&'static Command> {
     const LOAD: Command = Command { run: Run::Read(script::load_here), ..script::LOAD };
     const FLUSH: Command = Command { run: Run::Read(script::flush_here), ..script::FLUSH };

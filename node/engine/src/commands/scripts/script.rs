@@ -1,4 +1,4 @@
-//! The cache of scripts.
+//! `SCRIPT`: management of the script cache.
 
 use alloc::rc::Rc;
 
@@ -15,14 +15,14 @@ use crate::spec::{Flags, Group, Spec, one_of, string, token};
 
 /// SCRIPT subcommand
 pub(super) const SCRIPT: Command = Command {
-    spec: Spec::new("script", Group::Scripting, "2.6.0", "Administers the cache of scripts.")
+    spec: Spec::new("script", Group::Scripting, "2.6.0", "Manages the script cache.")
         .arity(-2),
     run: Run::Container(&[DEBUG, EXISTS, FLUSH, HELP, KILL, LOAD, SHOW]),
 };
 
 /// SCRIPT DEBUG <YES | SYNC | NO>
 const DEBUG: Command = Command {
-    spec: Spec::new("debug", Group::Scripting, "3.2.0", "Refuses to debug scripts.")
+    spec: Spec::new("debug", Group::Scripting, "3.2.0", "Sets the script debug mode. Only NO is supported.")
         .sub_args(&[one_of(
             "mode",
             &[token("yes", "YES"), token("sync", "SYNC"), token("no", "NO")],
@@ -33,7 +33,7 @@ const DEBUG: Command = Command {
 
 /// SCRIPT EXISTS sha1 [sha1 ...]
 const EXISTS: Command = Command {
-    spec: Spec::new("exists", Group::Scripting, "2.6.0", "Tells which scripts are in the cache.")
+    spec: Spec::new("exists", Group::Scripting, "2.6.0", "Checks whether scripts exist in the cache.")
         .sub_args(&[string("sha1").multiple()])
         .complexity("O(N) with N being the number of scripts to check (so checking a single script is an O(1) operation).")
         .flags(Flags::NOSCRIPT)
@@ -43,13 +43,14 @@ const EXISTS: Command = Command {
 
 /// SCRIPT FLUSH [ASYNC | SYNC]
 pub(super) const FLUSH: Command = Command {
-    spec: Spec::new("flush", Group::Scripting, "2.6.0", "Empties the cache of scripts.")
+    spec: Spec::new("flush", Group::Scripting, "2.6.0", "Removes all scripts from the cache.")
         .sub_args(&[
             one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional()
         ])
         .complexity("O(N) with N being the number of scripts in cache")
         .differs(
-            "On a node that does not lead its shard, only scripts that came there are forgotten.",
+            "On a node that is not the shard leader, removes only the scripts cached locally \
+             on that node.",
         )
         .flags(Flags::NOSCRIPT)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
@@ -62,7 +63,7 @@ const HELP: Command =
 
 /// SCRIPT KILL
 const KILL: Command = Command {
-    spec: Spec::new("kill", Group::Scripting, "2.6.0", "Ends a script that only reads.")
+    spec: Spec::new("kill", Group::Scripting, "2.6.0", "Terminates a running read-only script.")
         .sub_args(&[])
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
@@ -71,10 +72,10 @@ const KILL: Command = Command {
 
 /// SCRIPT LOAD script
 pub(super) const LOAD: Command = Command {
-    spec: Spec::new("load", Group::Scripting, "2.6.0", "Puts a script into the cache.")
+    spec: Spec::new("load", Group::Scripting, "2.6.0", "Loads a script into the cache.")
         .sub_args(&[string("script")])
         .complexity("O(N) with N being the length in bytes of the script body.")
-        .differs("A node that does not lead its shard keeps the script for itself.")
+        .differs("On a node that is not the shard leader, the script is cached only locally.")
         .flags(Flags::NOSCRIPT.or(Flags::STALE))
         .growth(Growth::Unknown)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
@@ -83,7 +84,7 @@ pub(super) const LOAD: Command = Command {
 
 /// SCRIPT SHOW sha1
 const SHOW: Command = Command {
-    spec: Spec::new("show", Group::Scripting, "8.0.0", "Returns the text of a script.")
+    spec: Spec::new("show", Group::Scripting, "8.0.0", "Returns the source of a cached script.")
         .sub_args(&[string("sha1")])
         .flags(Flags::NOSCRIPT),
     run: Run::Read(show),
@@ -95,7 +96,7 @@ pub(in crate::commands) const NOT_BUSY: CommandError =
 const FLUSH_OPTIONS: CommandError =
     CommandError::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 const NO_DEBUGGER: CommandError = CommandError::fixed(
-    "ERR scripts cannot be debugged: they run on every replica, which cannot wait for a person",
+    "ERR scripts cannot be debugged because they run on every replica",
 );
 const DEBUG_MODES: CommandError = CommandError::fixed("ERR Use SCRIPT DEBUG YES/SYNC/NO");
 
@@ -135,7 +136,7 @@ fn debug(_: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
 fn exists(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     reply.array(args.len() - 2);
     for word in args.from(2) {
-        // What only reads have brought here can be named where it only reads.
+        // Locally cached scripts count if they were loaded explicitly or are declared read-only.
         let found = Sha::parse(word).is_some_and(|sha| {
             cx.scripting.cache.get(&sha).is_some()
                 || cx.scripting.seen_by_reads.borrow().is_loaded(&sha)
@@ -153,7 +154,7 @@ fn flush(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     Ok(())
 }
 
-/// Whether the options of a flush are `SYNC` or `ASYNC`, which make no difference here.
+/// Validates the `SYNC` or `ASYNC` option. Both behave the same.
 pub(super) fn check_flush(args: &Args<'_>, error: CommandError) -> Result {
     let known = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|w| word.eq_ignore_ascii_case(w));
     if args.len() > 3 || args.try_get(2).is_some_and(|word| !known(word)) {
@@ -166,8 +167,8 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     helping::write(reply, TEXT)
 }
 
-/// A script has the node's thread to itself until it ends by itself or its budget does, so whoever
-/// asks finds none running.
+/// A script occupies the node thread until it finishes or exhausts its budget, so none can be
+/// running when this handler is reached.
 fn kill(_: &ReadCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result {
     Err(NOT_BUSY)
 }
@@ -186,7 +187,7 @@ fn load(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     Ok(())
 }
 
-/// The same where it is for this node only.
+/// `SCRIPT LOAD` into this node's local cache, without replication.
 pub(super) fn load_here(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let script = Rc::new(Script::new(&args[2])?);
     compile(cx.scripting.borrow_host()?.get(), &script)?;

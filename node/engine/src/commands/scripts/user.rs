@@ -1,4 +1,5 @@
-//! Whom the scripts of an entry run for: not a client's command, but what a leader puts before them.
+//! The internal command that sets the ACL user for the scripts in a log entry. The leader inserts
+//! it before them.
 
 use quoris_resp::Writer;
 
@@ -13,7 +14,7 @@ pub(super) const USER: Command = Command {
         "quoris.user",
         Group::Scripting,
         "0.1.0",
-        "Says what the scripts behind it in the same entry may call.",
+        "Sets the ACL permissions for the following scripts in the same entry.",
     )
     .args(&[string("name").optional(), string("selector").optional().multiple()])
     .flags(Flags::INTERNAL.or(Flags::NOSCRIPT)),

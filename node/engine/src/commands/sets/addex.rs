@@ -1,4 +1,4 @@
-//! Adding members together with their deadlines. The rules are those of Redis 8.12.
+//! `SADDEX`: adds members together with their TTL, with the semantics of Redis 8.12.
 
 use quoris_resp::Writer;
 
@@ -19,7 +19,7 @@ pub(super) const SADDEX: Command = Command {
         "saddex",
         Group::Set,
         "8.12.0",
-        "Adds members and sets when they expire, if all or none of them exist.",
+        "Adds members and sets their TTL, optionally only if all or none of them exist.",
     )
     .args(&[
         key("key").access(KeyAccess::MODIFY),
@@ -57,7 +57,7 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     }
     let deadline_ms = match options.expiry {
         Some(Expiry::At(at_ms)) if at_ms <= now_ms => {
-            // It removes members instead of adding them.
+            // An expiration time in the past removes the members instead of adding them.
             let removed = set.is_some_and(|set| remove(set, named));
             if removed {
                 cx.changed(&key, EventClass::Set, "srem");
@@ -93,7 +93,7 @@ fn saddex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(())
 }
 
-/// Removes members; true if there was any of them.
+/// Removes members and returns whether any existed.
 fn remove<'a>(set: &mut Set, members: impl Iterator<Item = &'a [u8]>) -> bool {
     members.filter(|member| set.remove(member)).count() > 0
 }

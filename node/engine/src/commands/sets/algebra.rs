@@ -1,26 +1,23 @@
-//! Intersection, union and difference.
+//! Set intersection, union and difference.
 //!
-//! The order of a result is a function of the order of the sets and of their sizes: intersections
-//! come in the order of the smallest set, unions and differences in the order of the request.
+//! The order of a result is deterministic: an intersection follows the smallest set, and a union or
+//! difference follows the order of the keys in the request.
 
 use alloc::vec::Vec;
 
 use crate::growth::{Meter, SET_OVERHEAD, text_len};
 use crate::types::{Element, Members, Set, SetLimits};
 
-/// What to make of several sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
-    /// Members of all.
     Intersection,
-    /// Members of any.
     Union,
-    /// Members of the first that are in no other.
+    /// Members of the first set that are in no other.
     Difference,
 }
 
 impl Operation {
-    /// Calls `each` for every member of the result. A missing set is an empty one.
+    /// Calls `each` for every member of the result. A missing set is treated as empty.
     pub fn for_each<'a>(
         self,
         sets: &[Option<Members<'a>>],
@@ -34,7 +31,7 @@ impl Operation {
         }
     }
 
-    /// How many members the result has; the work ends with the last of the `most` that count.
+    /// Counts the members of the result, stopping at `limit`.
     pub fn count(self, sets: &[Option<Members<'_>>], limits: &SetLimits, most: usize) -> usize {
         match self {
             Operation::Intersection => intersection(sets).take(most).count(),
@@ -43,9 +40,10 @@ impl Operation {
         }
     }
 
-    /// The result as a set, in which members keep their deadlines: of several, the nearest in an
-    /// intersection, and otherwise the last. `seed` is that of the shard's hashes.
-    /// The result is incomplete if `meter` exceeds its limit.
+    /// Builds the result as a set. Members keep their expiration times. If a member has several, an
+    /// intersection takes the earliest and other operations the latest.
+    ///
+    /// `seed` is the shard's hash seed. The result is incomplete if `meter` exceeds its limit.
     pub fn collect(
         self,
         sets: &[Option<Members<'_>>],
@@ -76,8 +74,8 @@ impl Operation {
     }
 }
 
-/// The members that all sets have, in the order of the smallest. The members of that one are
-/// looked up in the others, from the small to the big.
+/// Iterates over the smallest set and looks up each member in the others, in order of increasing
+/// size.
 fn intersection<'a>(sets: &[Option<Members<'a>>]) -> impl Iterator<Item = Element<'a>> {
     let mut present: Vec<Members<'_>> = if sets.iter().any(Option::is_none) {
         Vec::new()
@@ -92,7 +90,7 @@ fn intersection<'a>(sets: &[Option<Members<'a>>]) -> impl Iterator<Item = Elemen
         .filter(move |&member| present[1..].iter().all(|set| set.contains_element(member)))
 }
 
-/// The members of all sets, each when it comes first.
+/// Yields each member at its first occurrence.
 fn union<'a>(sets: &[Option<Members<'a>>], limits: SetLimits) -> impl Iterator<Item = Element<'a>> {
     let mut seen = Set::default();
     let present: Vec<Members<'_>> = sets.iter().copied().flatten().collect();
@@ -100,7 +98,7 @@ fn union<'a>(sets: &[Option<Members<'a>>], limits: SetLimits) -> impl Iterator<I
     let all = present.into_iter().enumerate();
     let all = all.flat_map(move |(nth, set)| set.iter().map(move |member| (nth == last, member)));
     all.filter_map(move |(is_last, member)| {
-        // Nothing comes after the last set that could repeat a member of it.
+        // Members of the last set cannot recur, so they need not be recorded.
         let new =
             if is_last { !seen.contains_element(member) } else { seen.insert(member, &limits) };
         new.then_some(member)
@@ -116,7 +114,7 @@ fn difference<'a>(
     let others: Vec<Members<'_>> = others.iter().copied().flatten().collect();
     let together = others.iter().map(|set| set.len()).sum::<usize>();
     let mut removed = Set::default();
-    // Many small sets are cheaper to gather once than to ask for every member.
+    // Merging many small sets once is cheaper than probing each of them for every member.
     let gather = first.filter(|first| others.len() > 1 && together < first.len());
     if let Some(first) = gather {
         for member in others.iter().flat_map(|set| set.iter()) {

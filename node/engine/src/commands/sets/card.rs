@@ -1,4 +1,4 @@
-//! Counting what several sets make together.
+//! `SINTERCARD`, `SUNIONCARD` and `SDIFFCARD`.
 
 use alloc::vec::Vec;
 
@@ -17,7 +17,7 @@ const LIMIT: Arg = integer("limit").after("LIMIT").optional();
 
 /// SINTERCARD numkeys key [key …] [LIMIT limit]
 pub(super) const SINTERCARD: Command = Command {
-    spec: Spec::new("sintercard", Group::Set, "7.0.0", "Counts what several sets have in common.")
+    spec: Spec::new("sintercard", Group::Set, "7.0.0", "Returns the cardinality of the intersection of sets.")
         .args(&[integer("numkeys"), key("key").multiple(), LIMIT])
         .complexity("O(N*M) worst case, N being the size of the smallest of M sets")
         .flags(Flags::MOVABLE_KEYS),
@@ -26,13 +26,13 @@ pub(super) const SINTERCARD: Command = Command {
 
 /// SUNIONCARD numkeys key [key …] [APPROX] [LIMIT limit]
 ///
-/// A command of Redis 8.10, like the next one.
+/// Added in Redis 8.10, as was `SDIFFCARD`.
 pub(super) const SUNIONCARD: Command = Command {
     spec: Spec::new(
         "sunioncard",
         Group::Set,
         "8.10.0",
-        "Counts the members of any of several sets.",
+        "Returns the cardinality of the union of sets.",
     )
     .args(&[integer("numkeys"), key("key").multiple(), token("approx", "APPROX").optional(), LIMIT])
     .complexity("O(N) where N is the number of members of all sets")
@@ -46,7 +46,7 @@ pub(super) const SDIFFCARD: Command = Command {
         "sdiffcard",
         Group::Set,
         "8.10.0",
-        "Counts a set without the members of others.",
+        "Returns the cardinality of the difference of sets.",
     )
     .args(&[integer("numkeys"), key("key").multiple(), LIMIT])
     .complexity("O(N) where N is the number of members of all sets")
@@ -77,8 +77,7 @@ fn count(cx: &ReadCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, operation: Op
     Ok(())
 }
 
-/// About how many members a union has, by way of a `HyperLogLog`, so that memory is needed for the
-/// registers alone.
+/// Estimates the cardinality of a union with a `HyperLogLog`, in constant memory.
 fn estimate(sets: &[Option<Members<'_>>]) -> Result<usize> {
     let mut sketch = HyperLogLog::default();
     sketch.make_dense()?;
@@ -89,11 +88,11 @@ fn estimate(sets: &[Option<Members<'_>>]) -> Result<usize> {
     Ok(sketch.as_ref().count()? as usize)
 }
 
-/// What stands behind the keys.
+/// The options after the keys.
 struct Options {
-    /// Where counting ends.
+    /// Counting stops at this number.
     most: usize,
-    /// An estimate will do.
+    /// `APPROX`: an estimate is sufficient.
     is_rough: bool,
 }
 

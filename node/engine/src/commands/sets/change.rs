@@ -1,4 +1,4 @@
-//! Adding, removing and moving members.
+//! `SADD`, `SREM` and `SMOVE`.
 
 use quoris_resp::Writer;
 
@@ -12,18 +12,18 @@ use crate::types::{Element, Set};
 
 /// SADD key member [member …]
 pub(super) const SADD: Command = Command {
-    spec: Spec::new("sadd", Group::Set, "1.0.0", "Adds members, and counts those that are new.")
+    spec: Spec::new("sadd", Group::Set, "1.0.0", "Adds members to a set and returns the number added.")
         .args(&[key("key").access(KeyAccess::INSERT), string("member").multiple()])
-        .complexity("O(N) where N is the number of members named")
+        .complexity("O(N) where N is the number of specified members")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(sadd),
 };
 
 /// SREM key member [member …]
 pub(super) const SREM: Command = Command {
-    spec: Spec::new("srem", Group::Set, "1.0.0", "Removes members, and counts those it removed.")
+    spec: Spec::new("srem", Group::Set, "1.0.0", "Removes members from a set and returns the number removed.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("member").multiple()])
-        .complexity("O(N) where N is the number of members named")
+        .complexity("O(N) where N is the number of specified members")
         .flags(Flags::FAST),
     run: Run::Write(srem),
 };
@@ -79,7 +79,7 @@ fn smove(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     };
     if moved && source.bytes != destination.bytes {
         let limits = limits(cx);
-        cx.get_mut::<Set>(&source)?.expect("it has the member").remove(member);
+        cx.get_mut::<Set>(&source)?.expect("the source contains the member").remove(member);
         cx.changed(&source, EventClass::Set, "srem");
         cx.remove_if_empty::<Set>(&source);
         if cx

@@ -19,7 +19,7 @@ use crate::types::SetLimits;
 
 /// SINTER key [key …]
 pub(super) const SINTER: Command = Command {
-    spec: Spec::new("sinter", Group::Set, "1.0.0", "Returns what several sets have in common.")
+    spec: Spec::new("sinter", Group::Set, "1.0.0", "Returns the intersection of sets.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key").multiple()])
         .complexity("O(N*M) worst case, N being the size of the smallest of M sets"),
@@ -28,7 +28,7 @@ pub(super) const SINTER: Command = Command {
 
 /// SUNION key [key …]
 pub(super) const SUNION: Command = Command {
-    spec: Spec::new("sunion", Group::Set, "1.0.0", "Returns the members of any of several sets.")
+    spec: Spec::new("sunion", Group::Set, "1.0.0", "Returns the union of sets.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key").multiple()])
         .complexity("O(N) where N is the number of members of all sets"),
@@ -37,7 +37,7 @@ pub(super) const SUNION: Command = Command {
 
 /// SDIFF key [key …]
 pub(super) const SDIFF: Command = Command {
-    spec: Spec::new("sdiff", Group::Set, "1.0.0", "Returns a set without the members of others.")
+    spec: Spec::new("sdiff", Group::Set, "1.0.0", "Returns the difference between the first set and the others.")
         .tips(&["nondeterministic_output_order"])
         .args(&[key("key").multiple()])
         .complexity("O(N) where N is the number of members of all sets"),
@@ -46,7 +46,7 @@ pub(super) const SDIFF: Command = Command {
 
 /// SINTERSTORE destination key [key …]
 pub(super) const SINTERSTORE: Command = Command {
-    spec: Spec::new("sinterstore", Group::Set, "1.0.0", "Stores what several sets have in common.")
+    spec: Spec::new("sinterstore", Group::Set, "1.0.0", "Stores the intersection of sets in a key.")
         .args(&[
             key("destination").access(KeyAccess::OVERWRITE),
             key("key").multiple().access(KeyAccess::READ),
@@ -59,7 +59,7 @@ pub(super) const SINTERSTORE: Command = Command {
 
 /// SUNIONSTORE destination key [key …]
 pub(super) const SUNIONSTORE: Command = Command {
-    spec: Spec::new("sunionstore", Group::Set, "1.0.0", "Stores the members of several sets.")
+    spec: Spec::new("sunionstore", Group::Set, "1.0.0", "Stores the union of sets in a key.")
         .args(&[
             key("destination").access(KeyAccess::OVERWRITE),
             key("key").multiple().access(KeyAccess::READ),
@@ -72,7 +72,7 @@ pub(super) const SUNIONSTORE: Command = Command {
 
 /// SDIFFSTORE destination key [key …]
 pub(super) const SDIFFSTORE: Command = Command {
-    spec: Spec::new("sdiffstore", Group::Set, "1.0.0", "Stores a set without those of others.")
+    spec: Spec::new("sdiffstore", Group::Set, "1.0.0", "Stores the difference of sets in a key.")
         .args(&[
             key("destination").access(KeyAccess::OVERWRITE),
             key("key").multiple().access(KeyAccess::READ),

@@ -1,4 +1,4 @@
-//! Giving members deadlines, and taking them away. The rules are those of Redis 8.12.
+//! Commands that set and clear the TTL of set members, with the semantics of Redis 8.12.
 
 use super::MEMBERS;
 use crate::command::{Command, Run};
@@ -12,7 +12,7 @@ const COMPLEXITY: &str = "O(N) where N is the number of specified members";
 
 /// SEXPIRE key seconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
 pub(super) const SEXPIRE: Command = Command {
-    spec: Spec::new("sexpire", Group::Set, "8.12.0", "Lets members expire in seconds.")
+    spec: Spec::new("sexpire", Group::Set, "8.12.0", "Sets the TTL of set members in seconds.")
         .args(&[KEY, integer("seconds"), CONDITION, MEMBERS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
@@ -21,7 +21,7 @@ pub(super) const SEXPIRE: Command = Command {
 
 /// SPEXPIRE key milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
 pub(super) const SPEXPIRE: Command = Command {
-    spec: Spec::new("spexpire", Group::Set, "8.12.0", "Lets members expire in milliseconds.")
+    spec: Spec::new("spexpire", Group::Set, "8.12.0", "Sets the TTL of set members in milliseconds.")
         .args(&[KEY, integer("milliseconds"), CONDITION, MEMBERS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
@@ -32,7 +32,7 @@ pub(super) const SPEXPIRE: Command = Command {
 
 /// SEXPIREAT key unix-time-seconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
 pub(super) const SEXPIREAT: Command = Command {
-    spec: Spec::new("sexpireat", Group::Set, "8.12.0", "Lets members expire at a second.")
+    spec: Spec::new("sexpireat", Group::Set, "8.12.0", "Sets the expiration time of set members to a Unix timestamp in seconds.")
         .args(&[KEY, unix_time("unix-time-seconds"), CONDITION, MEMBERS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
@@ -43,7 +43,7 @@ pub(super) const SEXPIREAT: Command = Command {
 
 /// SPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member …]
 pub(super) const SPEXPIREAT: Command = Command {
-    spec: Spec::new("spexpireat", Group::Set, "8.12.0", "Lets members expire at a millisecond.")
+    spec: Spec::new("spexpireat", Group::Set, "8.12.0", "Sets the expiration time of set members to a Unix timestamp in milliseconds.")
         .args(&[KEY, unix_time("unix-time-milliseconds"), CONDITION, MEMBERS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),
@@ -54,7 +54,7 @@ pub(super) const SPEXPIREAT: Command = Command {
 
 /// SPERSIST key MEMBERS nummembers member [member …]
 pub(super) const SPERSIST: Command = Command {
-    spec: Spec::new("spersist", Group::Set, "8.12.0", "Lets members live as long as their set.")
+    spec: Spec::new("spersist", Group::Set, "8.12.0", "Removes the TTL of set members.")
         .args(&[KEY, MEMBERS])
         .complexity(COMPLEXITY)
         .flags(Flags::FAST),

@@ -1,4 +1,4 @@
-//! Reading members.
+//! `SMEMBERS`, `SISMEMBER`, `SMISMEMBER` and `SCARD`.
 
 use quoris_resp::Writer;
 
@@ -20,7 +20,7 @@ pub(super) const SMEMBERS: Command = Command {
 
 /// SISMEMBER key member
 pub(super) const SISMEMBER: Command = Command {
-    spec: Spec::new("sismember", Group::Set, "1.0.0", "Tells whether a set has a member.")
+    spec: Spec::new("sismember", Group::Set, "1.0.0", "Checks whether a member belongs to a set.")
         .args(&[key("key").access(KeyAccess::PEEK), string("member")])
         .flags(Flags::FAST),
     run: Run::Read(sismember),
@@ -28,9 +28,9 @@ pub(super) const SISMEMBER: Command = Command {
 
 /// SMISMEMBER key member [member …]
 pub(super) const SMISMEMBER: Command = Command {
-    spec: Spec::new("smismember", Group::Set, "6.2.0", "Tells which of several members a set has.")
+    spec: Spec::new("smismember", Group::Set, "6.2.0", "Checks whether each of several members belongs to a set.")
         .args(&[key("key"), string("member").multiple()])
-        .complexity("O(N) where N is the number of members asked for")
+        .complexity("O(N) where N is the number of specified members")
         .flags(Flags::FAST),
     run: Run::Read(smismember),
 };

@@ -1,4 +1,4 @@
-//! Random members.
+//! `SPOP` and `SRANDMEMBER`.
 
 use alloc::vec::Vec;
 
@@ -13,12 +13,13 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, integer, key};
 use crate::types::Set;
 use crate::version::CORNERS;
 
-/// Where so many times as many members are taken as are left, Redis moves these to a new set.
+/// When `SPOP` removes at least this many times as many members as remain, Redis rebuilds the set,
+/// which can change its encoding.
 const LEFT_TIMES: usize = 5;
 
 /// SPOP key [count]
 pub(super) const SPOP: Command = Command {
-    spec: Spec::new("spop", Group::Set, "1.0.0", "Removes random members, and returns them.")
+    spec: Spec::new("spop", Group::Set, "1.0.0", "Removes and returns random members of a set.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
         .complexity("O(N) where N is the number of members removed")
@@ -31,7 +32,7 @@ pub(super) const SRANDMEMBER: Command = Command {
     spec: Spec::new("srandmember", Group::Set, "1.0.0", "Returns random members of a set.")
         .tips(&["nondeterministic_output"])
         .args(&[key("key"), integer("count").optional()])
-        .differs("A negative count is refused if the reply would exceed what the longest string may hold.")
+        .differs("A negative count fails if the reply would exceed the maximum string length.")
         .complexity("O(N) where N is the number of members returned"),
     run: Run::Read(srandmember),
 };
@@ -44,9 +45,9 @@ fn spop(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     };
     let wanted = usize::try_from(count.unwrap_or(1)).map_err(|_| MUST_BE_POSITIVE)?;
     let key = cx.key(&args, 1);
-    // Those that have expired must not be drawn.
+    // Purge expired members first so that they cannot be picked.
     cx.expire_parts::<Set>(&key, core::iter::empty(), usize::MAX);
-    // The set borrows the context, so the generator works on a copy meanwhile.
+    // The set borrows the context, so use a copy of the generator and write it back afterwards.
     let mut rng = cx.rng().clone();
     let limits = super::limits(cx);
     let can_settle = cx.knows(CORNERS);

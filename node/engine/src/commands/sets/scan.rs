@@ -1,4 +1,4 @@
-//! Scanning a set.
+//! `SSCAN`.
 
 use quoris_resp::Writer;
 
@@ -13,7 +13,7 @@ use crate::types::Encoding;
 /// SSCAN key cursor [MATCH pattern] [COUNT count]
 pub(super) const SSCAN: Command =
     Command {
-        spec: scanning::spec("sscan", Group::Set, "Walks over the members of a set in steps.")
+        spec: scanning::spec("sscan", Group::Set, "Iterates over the members of a set.")
             .args(&[scanning::KEY, scanning::CURSOR, scanning::MATCH, scanning::COUNT]),
         run: Run::Read(sscan),
     };

@@ -1,4 +1,4 @@
-//! Asking when members expire. The rules are those of Redis 8.12.
+//! Commands that return the TTL of set members, with the semantics of Redis 8.12.
 
 use super::MEMBERS;
 use crate::command::{Command, Run};
@@ -11,7 +11,7 @@ const COMPLEXITY: &str = "O(N) where N is the number of specified members";
 
 /// STTL key MEMBERS nummembers member [member …]
 pub(super) const STTL: Command = Command {
-    spec: Spec::new("sttl", Group::Set, "8.12.0", "Returns the seconds until members expire.")
+    spec: Spec::new("sttl", Group::Set, "8.12.0", "Returns the TTL of set members in seconds.")
         .tips(&["nondeterministic_output"])
         .args(&[KEY, MEMBERS])
         .complexity(COMPLEXITY)
@@ -27,7 +27,7 @@ pub(super) const SPTTL: Command = Command {
         "spttl",
         Group::Set,
         "8.12.0",
-        "Returns the milliseconds until members expire.",
+        "Returns the TTL of set members in milliseconds.",
     )
     .tips(&["nondeterministic_output"])
     .args(&[KEY, MEMBERS])
@@ -42,7 +42,7 @@ pub(super) const SEXPIRETIME: Command = Command {
         "sexpiretime",
         Group::Set,
         "8.12.0",
-        "Returns the second at which members expire.",
+        "Returns the expiration time of set members as a Unix timestamp in seconds.",
     )
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)
@@ -56,7 +56,7 @@ pub(super) const SPEXPIRETIME: Command = Command {
         "spexpiretime",
         Group::Set,
         "8.12.0",
-        "Returns the millisecond at which members expire.",
+        "Returns the expiration time of set members as a Unix timestamp in milliseconds.",
     )
     .args(&[KEY, MEMBERS])
     .complexity(COMPLEXITY)

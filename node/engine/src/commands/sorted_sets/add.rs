@@ -1,4 +1,4 @@
-//! Adding members and changing scores.
+//! `ZADD` and `ZINCRBY`.
 
 use quoris_resp::Writer;
 
@@ -13,10 +13,10 @@ use crate::spec::{
 };
 use crate::types::{SortedSet, SortedSetTuning};
 
-/// Whether members are only added, or only changed.
+/// `NX` only adds members, and `XX` only updates them.
 pub(in crate::commands) const CONDITION: Arg =
     one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).optional();
-/// Whether those that were changed count too.
+/// `CH` includes updated members in the returned count.
 pub(in crate::commands) const CHANGE: Arg = token("change", "CH").optional();
 
 /// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]
@@ -25,7 +25,7 @@ pub(super) const ZADD: Command = Command {
         "zadd",
         Group::SortedSet,
         "1.2.0",
-        "Adds members, or changes the scores of those that are there.",
+        "Adds members to a sorted set or updates their scores.",
     )
     .args(&[
         key("key").access(KeyAccess::MODIFY),
@@ -46,7 +46,7 @@ pub(super) const ZINCRBY: Command = Command {
         "zincrby",
         Group::SortedSet,
         "1.2.0",
-        "Adds a number to the score of a member, which is made with that score if missing.",
+        "Increments the score of a member, adding the member if it does not exist.",
     )
     .args(&[key("key").access(KeyAccess::UPDATE), integer("increment"), string("member")])
     .complexity("O(log N)")
@@ -62,7 +62,7 @@ const ONE_INCREMENT: CommandError =
     CommandError::fixed("ERR INCR option supports a single increment-element pair");
 const NAN: CommandError = CommandError::fixed("ERR resulting score is not a number (NaN)");
 
-/// The options of `ZADD`; those of `GEOADD` are the first three.
+/// The options of `ZADD`. `GEOADD` uses only the first three.
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is an option of the command")]
 pub(in crate::commands) struct Options {
@@ -75,8 +75,8 @@ pub(in crate::commands) struct Options {
 }
 
 impl Options {
-    /// Reads options from word 2 on, and returns them with the word at which they end.
-    /// `with_scores` allows those that compare scores, or add to them.
+    /// Parses the options after the key and returns them with the index of the next argument.
+    /// `with_scores` allows `GT`, `LT` and `INCR`.
     pub fn read(args: &Args<'_>, with_scores: bool) -> (Options, usize) {
         let mut options = Options::default();
         let mut at = 2;
@@ -95,7 +95,8 @@ impl Options {
         (options, at)
     }
 
-    /// Reads the options of `ZADD`, and returns them with the word at which the pairs begin.
+    /// Parses and validates the options of `ZADD`, and returns them with the index of the first
+    /// score.
     fn parse(args: &Args<'_>) -> Result<(Options, usize)> {
         let (options, at) = Options::read(args, true);
         let words = args.len() - at;
@@ -114,7 +115,7 @@ impl Options {
         Ok((options, at))
     }
 
-    /// The score that a member should get, or `None` if the options forbid a change.
+    /// Returns the member's new score, or `None` if the options forbid the change.
     fn decide(self, old: Option<f64>, given: f64) -> Result<Option<f64>> {
         let Some(old) = old else { return Ok((!self.xx).then_some(given)) };
         if self.nx {
@@ -135,7 +136,8 @@ fn zadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
 }
 
 fn zincrby(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
-    // As in Redis, an option in the place of the increment is taken for one.
+    // As in Redis, the arguments are parsed like those of `ZADD`, so an increment that spells an
+    // option is treated as one.
     let (options, first) = Options::parse(&args)?;
     add_pairs(cx, args, Options { incr: true, ..options }, first, reply)
 }
@@ -147,21 +149,21 @@ fn add_pairs(
     first: usize,
     reply: &mut Writer<'_>,
 ) -> Result {
-    // Every score is checked before anything changes.
+    // Validate all scores before modifying the key.
     for score in args.from(first).step_by(2) {
         options::double(score)?;
     }
     let members = (first..args.len())
         .step_by(2)
-        .map(|at| (options::double(&args[at]).expect("it was checked"), args.get(at + 1)));
+        .map(|at| (options::double(&args[at]).expect("scores were validated above"), args.get(at + 1)));
     let key = cx.key(&args, 1);
     add(cx, &key, options, members, reply)
 }
 
-/// Adds members with their scores to the sorted set at a key, as the options say.
+/// Adds or updates members according to `options` and writes the reply.
 ///
 /// # Errors
-/// `WRONGTYPE`, or that a sum of scores is not a number.
+/// Returns `WRONGTYPE`, or an error if an increment results in NaN.
 pub(in crate::commands) fn add<'a>(
     cx: &mut WriteCx<'_>,
     key: &Key<'_>,

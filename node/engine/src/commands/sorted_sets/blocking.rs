@@ -1,4 +1,4 @@
-//! The forms of popping whose clients wait where there is nothing.
+//! Blocking sorted set commands.
 
 use quoris_resp::Writer;
 
@@ -17,7 +17,8 @@ pub(super) const BZPOPMIN: Command = Command {
         "bzpopmin",
         Group::SortedSet,
         "5.0.0",
-        "Takes the member with the least score, or waits for one.",
+        "Removes and returns the member with the lowest score, blocking until one is \
+         available.",
     )
     .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
@@ -31,7 +32,8 @@ pub(super) const BZPOPMAX: Command = Command {
         "bzpopmax",
         Group::SortedSet,
         "5.0.0",
-        "Takes the member with the greatest score, or waits for one.",
+        "Removes and returns the member with the highest score, blocking until one is \
+         available.",
     )
     .args(&[key("key").multiple().access(KeyAccess::TAKE), double("timeout")])
     .complexity("O(log(N)) with N being the number of elements in the sorted set.")
@@ -45,7 +47,7 @@ pub(super) const BZMPOP: Command = Command {
         "bzmpop",
         Group::SortedSet,
         "7.0.0",
-        "Takes members from the first of several sorted sets that has any, or waits for some.",
+        "Pops members from the first non-empty sorted set, blocking until one is available.",
     )
     .args(&[
         double("timeout"),
@@ -54,7 +56,7 @@ pub(super) const BZMPOP: Command = Command {
         one_of("where", &[token("min", "MIN"), token("max", "MAX")]),
         integer("count").after("COUNT").optional(),
     ])
-    .complexity("O(K) + O(M log N) for K keys and M members taken")
+    .complexity("O(K) + O(M log N) for K keys and M popped members")
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
     run: Run::Write(bzmpop),
 };

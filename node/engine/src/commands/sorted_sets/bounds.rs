@@ -1,4 +1,4 @@
-//! Bounds of a range: scores (`1.5`, `(1.5`, `-inf`) and members (`[a`, `(a`, `-`, `+`).
+//! Range bounds, by score (`1.5`, `(1.5`, `-inf`) or lexicographic (`[a`, `(a`, `-`, `+`).
 
 use crate::commands::options;
 use crate::error::{CommandError, Result};
@@ -28,12 +28,12 @@ impl ScoreBound {
     }
 }
 
-/// One end of a range of members.
+/// One end of a lexicographic range.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MemberBound<'a> {
     /// `-`: before every member.
     Least,
-    /// `+`: behind every member.
+    /// `+`: after every member.
     Greatest,
     /// `[member`.
     Inclusive(&'a [u8]),
@@ -55,20 +55,20 @@ impl<'a> MemberBound<'a> {
     }
 }
 
-/// What to select from a sorted set.
+/// A range of a sorted set.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Selection<'a> {
     /// By rank; negative ranks count from the end.
     Ranks(i64, i64),
     /// By score.
     Scores(ScoreBound, ScoreBound),
-    /// By member, which makes sense where all scores are equal.
+    /// Lexicographic. Meaningful only if all scores are equal.
     Members(MemberBound<'a>, MemberBound<'a>),
 }
 
 impl Selection<'_> {
-    /// The ranks `first..end` that it selects, ascending. `reversed` only matters for ranks, which
-    /// then count from the greatest element.
+    /// Returns the selected ranks as an ascending half-open range. `reversed` affects only
+    /// [`Selection::Ranks`], which then count from the highest score.
     pub fn ranks(&self, set: &SortedSet, reversed: bool) -> (usize, usize) {
         let (first, end) = match *self {
             Selection::Ranks(start, stop) => return by_rank(start, stop, set.len(), reversed),

@@ -19,7 +19,6 @@ use crate::version::{NOT_YET, REDIS_8_8};
 const WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
 const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
 
-/// How the sources are brought together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     Union,
@@ -27,33 +26,33 @@ pub(super) enum Operation {
     Difference,
 }
 
-/// How scores of the same member are brought together.
+/// The `AGGREGATE` option: how the scores of one member are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Aggregate {
     Sum,
     Least,
     Greatest,
-    /// The sum of the weights of the sources that have it.
+    /// The sum of the weights of the sources that contain the member.
     Count,
 }
 
 impl Aggregate {
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
-            // The sum of the infinities counts as nothing.
+            // As in Redis, `inf + -inf` is 0.
             Aggregate::Sum | Aggregate::Count => zero_if_nan(one + other),
             Aggregate::Least => one.min(other),
             Aggregate::Greatest => one.max(other),
         }
     }
 
-    /// What a score in one source contributes.
+    /// Returns the contribution of one source's score.
     fn weighed(self, score: f64, weight: f64) -> f64 {
         if self == Aggregate::Count { weight } else { zero_if_nan(score * weight) }
     }
 }
 
-/// Which options a command understands.
+/// The options that a command accepts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Grammar {
     pub weights: bool,
@@ -61,21 +60,20 @@ pub(super) struct Grammar {
     pub limit: bool,
 }
 
-/// What a client asked for.
+/// A parsed union, intersection or difference request.
 #[derive(Debug)]
 pub(super) struct Request {
     operation: Operation,
-    /// The words that are keys.
+    /// Argument indexes of the source keys.
     keys: Range<usize>,
     weights: Vec<f64>,
     aggregate: Aggregate,
-    /// Whether scores are to be returned too.
     pub with_scores: bool,
-    /// At how many members to stop counting; 0 is never.
+    /// Counting stops at this number. 0 means no limit.
     pub limit: usize,
 }
 
-/// Something that knows keys: both kinds of context do.
+/// Keyspace access common to [`ReadCx`] and [`WriteCx`].
 pub(super) trait Sources {
     fn source_key<'a>(&self, args: &Args<'a>, word: usize) -> Key<'a>;
     fn source_value(&self, key: &Key<'_>) -> Option<ValueRef<'_>>;
@@ -156,8 +154,8 @@ impl Source<'_> {
 }
 
 impl Request {
-    /// Reads `numkeys key … [options]` from word `at` on. Like Redis, it looks at the types of the
-    /// sources before it looks at the options.
+    /// Parses `numkeys key … [options]`, starting at index `at`. Like Redis, checks the types of
+    /// the sources before the options.
     pub fn parse(
         cx: &impl Sources,
         args: &Args<'_>,
@@ -227,10 +225,10 @@ impl Request {
         Ok(())
     }
 
-    /// The members of the result with their scores, in no particular order but a defined one.
+    /// Returns the members and scores of the result, in an unspecified but deterministic order.
     ///
     /// # Errors
-    /// `-OOM` if they exceed the limit of `meter`.
+    /// Returns `-OOM` if the result exceeds the limit of `meter`.
     pub fn evaluate(
         &self,
         cx: &impl Sources,

@@ -1,4 +1,4 @@
-//! The commands that combine sorted sets.
+//! `ZUNION`, `ZINTER`, `ZDIFF`, their storing variants, and `ZINTERCARD`.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -27,8 +27,8 @@ const AGGREGATE: Arg = one_of(
 .optional();
 const WITH_SCORES: Arg = token("withscores", "WITHSCORES").optional();
 const UNION_COST: &str = "O(N log N) where N is the number of members of all sources";
-const INTER_COST: &str = "O(N K + M log M) for K sources, the smallest of N, and M results";
-const DIFF_COST: &str = "O(N K + M log M) for K sources, the first of N, and M results";
+const INTER_COST: &str = "O(N K + M log M) for K sources, N members in the smallest, and M results";
+const DIFF_COST: &str = "O(N K + M log M) for K sources, N members in the first, and M results";
 
 const READ: Grammar = Grammar { weights: true, with_scores: true, limit: false };
 const READ_DIFF: Grammar = Grammar { weights: false, with_scores: true, limit: false };
@@ -65,7 +65,7 @@ pub(super) const ZDIFF: Command = Command {
         "zdiff",
         Group::SortedSet,
         "6.2.0",
-        "Returns the members of the first sorted set that are in none of the others.",
+        "Returns the difference between the first sorted set and the others.",
     )
     .args(&[NUMKEYS, KEYS, WITH_SCORES])
     .complexity(DIFF_COST)
@@ -79,10 +79,10 @@ pub(super) const ZINTERCARD: Command = Command {
         "zintercard",
         Group::SortedSet,
         "7.0.0",
-        "Counts the members that several sorted sets have in common.",
+        "Returns the cardinality of the intersection of sorted sets.",
     )
     .args(&[NUMKEYS, KEYS, integer("limit").after("LIMIT").optional()])
-    .complexity("O(N K) for K sources, the smallest of N")
+    .complexity("O(N K) for K sources and N members in the smallest")
     .flags(Flags::MOVABLE_KEYS),
     run: Run::Read(zintercard),
 };
@@ -118,7 +118,7 @@ pub(super) const ZDIFFSTORE: Command = Command {
         "zdiffstore",
         Group::SortedSet,
         "6.2.0",
-        "Stores the members of the first sorted set that are in none of the others.",
+        "Stores the difference between the first sorted set and the others.",
     )
     .args(&[DESTINATION, NUMKEYS, KEYS])
     .complexity(DIFF_COST)

@@ -1,4 +1,4 @@
-//! How many members there are, in all or in a range.
+//! `ZCARD`, `ZCOUNT` and `ZLEXCOUNT`.
 
 use quoris_resp::Writer;
 
@@ -37,7 +37,7 @@ pub(super) const ZLEXCOUNT: Command = Command {
         "zlexcount",
         Group::SortedSet,
         "2.8.9",
-        "Counts the members in a range of members.",
+        "Counts the members in a lexicographic range.",
     )
     .args(&[key("key"), string("min"), string("max")])
     .complexity("O(log N)")

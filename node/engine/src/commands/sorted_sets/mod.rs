@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[Command] = &[
     score::ZSCORE,
 ];
 
-/// Writes a member with its score: a pair of its own in RESP3, two replies in a row in RESP2.
+/// Writes a member and its score: as a nested pair in RESP3, and as two elements in RESP2.
 fn write_pair(reply: &mut Writer<'_>, member: &[u8], score: f64) {
     if reply.is_resp3() {
         reply.array(2);

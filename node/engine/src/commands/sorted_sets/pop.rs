@@ -1,4 +1,4 @@
-//! Taking the members with the least or greatest scores.
+//! `ZPOPMIN`, `ZPOPMAX` and `ZMPOP`.
 
 use alloc::vec::Vec;
 
@@ -21,10 +21,10 @@ pub(super) const ZPOPMIN: Command = Command {
         "zpopmin",
         Group::SortedSet,
         "5.0.0",
-        "Removes and returns the members with the least scores.",
+        "Removes and returns the members with the lowest scores.",
     )
     .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
-    .complexity("O(M log N) where M is the number of members taken")
+    .complexity("O(M log N) where M is the number of popped members")
     .flags(Flags::FAST),
     run: Run::Write(zpopmin),
 };
@@ -35,10 +35,10 @@ pub(super) const ZPOPMAX: Command = Command {
         "zpopmax",
         Group::SortedSet,
         "5.0.0",
-        "Removes and returns the members with the greatest scores.",
+        "Removes and returns the members with the highest scores.",
     )
     .args(&[key("key").access(KeyAccess::TAKE), integer("count").optional()])
-    .complexity("O(M log N) where M is the number of members taken")
+    .complexity("O(M log N) where M is the number of popped members")
     .flags(Flags::FAST),
     run: Run::Write(zpopmax),
 };
@@ -49,7 +49,7 @@ pub(super) const ZMPOP: Command = Command {
         "zmpop",
         Group::SortedSet,
         "7.0.0",
-        "Takes members from the first of several sorted sets that has any.",
+        "Pops members from the first non-empty sorted set.",
     )
     .args(&[
         integer("numkeys"),
@@ -57,12 +57,12 @@ pub(super) const ZMPOP: Command = Command {
         one_of("where", &[token("min", "MIN"), token("max", "MAX")]),
         integer("count").after("COUNT").optional(),
     ])
-    .complexity("O(K) + O(M log N) for K keys and M members taken")
+    .complexity("O(K) + O(M log N) for K keys and M popped members")
     .flags(Flags::MOVABLE_KEYS),
     run: Run::Write(zmpop),
 };
 
-/// Which end to take from.
+/// The end of a sorted set to pop from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Least,
@@ -113,8 +113,8 @@ pub(super) fn parse_end(word: &[u8]) -> Result<End> {
     }
 }
 
-/// Takes members from the first sorted set that has any, and writes them, or null. False if none
-/// has.
+/// Pops from the first non-empty sorted set and writes the reply. Replies with null and returns
+/// `false` if all are empty.
 pub(super) fn pop_first(
     cx: &mut WriteCx<'_>,
     args: &Args<'_>,

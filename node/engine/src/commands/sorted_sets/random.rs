@@ -1,4 +1,4 @@
-//! Random members, and walking through all of them.
+//! `ZRANDMEMBER` and `ZSCAN`.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -22,19 +22,19 @@ pub(super) const ZRANDMEMBER: Command = Command {
             block("options", &[integer("count"), token("withscores", "WITHSCORES").optional()])
                 .optional(),
         ])
-        .differs("A negative count is refused if the reply would exceed what the longest string may hold.")
+        .differs("A negative count fails if the reply would exceed the maximum string length.")
         .complexity("O(M log N) where M is the number of members returned"),
     run: Run::Read(zrandmember),
 };
 
 /// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
 ///
-/// The last option is Valkey 8.0's.
+/// `NOSCORES` comes from Valkey 8.0.
 pub(super) const ZSCAN: Command = Command {
     spec: scanning::spec(
         "zscan",
         Group::SortedSet,
-        "Walks through members and scores, a few at each call.",
+        "Iterates over the members and scores of a sorted set.",
     )
     .args(&[
         scanning::KEY,
@@ -93,10 +93,10 @@ fn zrandmember(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
 }
 
 fn member_at(set: &SortedSet, rank: usize) -> (&[u8], f64) {
-    set.select(rank).expect("the rank was drawn below the length")
+    set.select(rank).expect("the rank is below the length")
 }
 
-/// `count` different ranks below `len`, each choice equally likely.
+/// Samples `count` distinct ranks below `len` uniformly, using Floyd's algorithm.
 ///
 /// Source: Bentley and Floyd, "A sample of brilliance", CACM 30(9), 1987.
 fn distinct_ranks(cx: &ReadCx<'_>, count: usize, len: usize) -> BTreeSet<usize> {

@@ -1,4 +1,4 @@
-//! What all range commands share: reading their arguments and writing what they select.
+//! Argument parsing and reply writing shared by the `ZRANGE` family.
 
 use quoris_resp::Writer;
 
@@ -15,7 +15,7 @@ const LIMIT_NEEDS_BY: CommandError = CommandError::fixed(
 const SCORES_BY_LEX: CommandError =
     CommandError::fixed("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
 
-/// By what a range is meant.
+/// How the bounds of a range are interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum By {
     Rank,
@@ -23,18 +23,18 @@ pub(super) enum By {
     Member,
 }
 
-/// Which options a command fixes, and which it lets the client choose.
+/// The options that a command implies or accepts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Grammar {
-    /// Fixed by the command's name, or chosen by `BYSCORE` and `BYLEX`.
+    /// `None` if the client chooses with `BYSCORE` or `BYLEX`.
     pub by: Option<By>,
-    /// Fixed by the command's name, or chosen by `REV`.
+    /// `None` if the client chooses with `REV`.
     pub reversed: Option<bool>,
-    /// Whether `WITHSCORES` is understood.
+    /// Whether `WITHSCORES` is accepted.
     pub scores: bool,
 }
 
-/// A range that a client asked for.
+/// A parsed range request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Range<'a> {
     selection: Selection<'a>,
@@ -45,7 +45,7 @@ pub(super) struct Range<'a> {
 }
 
 impl<'a> Range<'a> {
-    /// Reads `min max [options]` from word `at` on.
+    /// Parses `min max [options]`, starting at index `at`.
     pub fn parse(args: &Args<'a>, at: usize, grammar: Grammar) -> Result<Range<'a>> {
         let mut by = grammar.by;
         let mut reversed = grammar.reversed;
@@ -83,7 +83,7 @@ impl<'a> Range<'a> {
         Ok(Range { selection, reversed, offset, count, with_scores })
     }
 
-    /// The ranks `first..end` to return, after `LIMIT`.
+    /// Returns the half-open range of ranks that remains after `LIMIT`.
     fn ranks(&self, set: &SortedSet) -> (usize, usize) {
         let (first, end) = self.selection.ranks(set, self.reversed);
         let Ok(offset) = usize::try_from(self.offset) else { return (0, 0) };
@@ -98,7 +98,7 @@ impl<'a> Range<'a> {
         }
     }
 
-    /// Calls `visit` with the selected members in the order asked for; returns how many there are.
+    /// Calls `visit` for the selected members in the requested order and returns their number.
     pub fn visit(&self, set: &SortedSet, visit: impl FnMut(&[u8], f64)) -> usize {
         let (first, end) = self.ranks(set);
         if self.reversed {
@@ -125,7 +125,7 @@ impl<'a> Range<'a> {
 }
 
 fn select<'a>(by: By, min: &'a [u8], max: &'a [u8], reversed: bool) -> Result<Selection<'a>> {
-    // A reversed range names its greater end first, except by rank.
+    // A reversed score or lexicographic range gives its upper bound first.
     let (low, high) = if reversed && by != By::Rank { (max, min) } else { (min, max) };
     Ok(match by {
         By::Rank => Selection::Ranks(options::integer(low)?, options::integer(high)?),

@@ -1,4 +1,4 @@
-//! `ZRANGE` and the older commands that it took the place of.
+//! `ZRANGE` and the older commands that it supersedes.
 
 use quoris_resp::Writer;
 
@@ -19,7 +19,7 @@ pub(super) const ZRANGE: Command = Command {
         "zrange",
         Group::SortedSet,
         "1.2.0",
-        "Returns the members in a range of ranks, scores or members.",
+        "Returns the members in a rank, score or lexicographic range.",
     )
     .args(&[
         key("key"),
@@ -40,7 +40,7 @@ pub(super) const ZREVRANGE: Command = Command {
         "zrevrange",
         Group::SortedSet,
         "1.2.0",
-        "Returns the members in a range of ranks, counted from the greatest score.",
+        "Returns the members in a range of ranks, from the highest score to the lowest.",
     )
     .args(&[key("key"), integer("start"), integer("stop"), WITH_SCORES])
     .complexity(COST),
@@ -79,7 +79,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
         "zrangebylex",
         Group::SortedSet,
         "2.8.9",
-        "Returns the members in a range of members, ascending.",
+        "Returns the members in a lexicographic range, ascending.",
     )
     .args(&[key("key"), string("min"), string("max"), LIMIT])
     .complexity(COST),
@@ -92,7 +92,7 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
         "zrevrangebylex",
         Group::SortedSet,
         "2.8.9",
-        "Returns the members in a range of members, descending.",
+        "Returns the members in a lexicographic range, descending.",
     )
     .args(&[key("key"), string("max"), string("min"), LIMIT])
     .complexity(COST),

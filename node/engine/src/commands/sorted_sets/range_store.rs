@@ -1,4 +1,4 @@
-//! Storing a range under another key.
+//! `ZRANGESTORE`.
 
 use alloc::boxed::Box;
 
@@ -20,7 +20,7 @@ pub(super) const ZRANGESTORE: Command = Command {
         "zrangestore",
         Group::SortedSet,
         "6.2.0",
-        "Stores the members in a range of ranks, scores or members under another key.",
+        "Stores the members in a rank, score or lexicographic range in another key.",
     )
     .args(&[
         key("dst").access(KeyAccess::OVERWRITE),
@@ -55,7 +55,7 @@ fn zrangestore(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> 
     Ok(())
 }
 
-/// Stores a result under its destination, which goes away if the result is empty.
+/// Stores `result` at `destination`, or deletes that key if the result is empty.
 pub(super) fn store(
     cx: &mut WriteCx<'_>,
     destination: &Key<'_>,

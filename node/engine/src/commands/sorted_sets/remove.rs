@@ -1,4 +1,4 @@
-//! Removing members.
+//! `ZREM` and the `ZREMRANGEBY*` commands.
 
 use quoris_resp::Writer;
 
@@ -54,7 +54,7 @@ pub(super) const ZREMRANGEBYLEX: Command = Command {
         "zremrangebylex",
         Group::SortedSet,
         "2.8.9",
-        "Removes the members in a range of members.",
+        "Removes the members in a lexicographic range.",
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), string("min"), string("max")])
     .complexity(COST),

@@ -1,4 +1,4 @@
-//! Score and rank of members.
+//! `ZSCORE`, `ZMSCORE`, `ZRANK` and `ZREVRANK`.
 
 use quoris_resp::Writer;
 
@@ -21,7 +21,7 @@ pub(super) const ZSCORE: Command = Command {
 pub(super) const ZMSCORE: Command = Command {
     spec: Spec::new("zmscore", Group::SortedSet, "6.2.0", "Returns the scores of several members.")
         .args(&[key("key"), string("member").multiple()])
-        .complexity("O(N) where N is the number of members asked for")
+        .complexity("O(N) where N is the number of specified members")
         .flags(Flags::FAST),
     run: Run::Read(zmscore),
 };
@@ -32,7 +32,7 @@ pub(super) const ZRANK: Command = Command {
         "zrank",
         Group::SortedSet,
         "2.0.0",
-        "Returns how many members come before a member, in ascending order.",
+        "Returns the rank of a member by ascending score.",
     )
     .args(&[key("key"), string("member"), token("withscore", "WITHSCORE").optional()])
     .complexity("O(log N)")
@@ -46,7 +46,7 @@ pub(super) const ZREVRANK: Command = Command {
         "zrevrank",
         Group::SortedSet,
         "2.0.0",
-        "Returns how many members come before a member, in descending order.",
+        "Returns the rank of a member by descending score.",
     )
     .args(&[key("key"), string("member"), token("withscore", "WITHSCORE").optional()])
     .complexity("O(log N)")

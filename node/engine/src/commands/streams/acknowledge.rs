@@ -1,4 +1,4 @@
-//! Acknowledging entries.
+//! `XACK` and `XACKDEL`.
 
 use alloc::vec::Vec;
 
@@ -20,7 +20,7 @@ pub(super) const XACK: Command = Command {
         "xack",
         CommandGroup::Stream,
         "5.0.0",
-        "Tells a group that its consumers are done with entries.",
+        "Acknowledges pending entries of a consumer group.",
     )
     .args(&[key("key").access(KeyAccess::MODIFY), string("group"), string("id").multiple()])
     .complexity("O(log(N)) for each id, where N is the number of pending entries")
@@ -34,7 +34,7 @@ pub(super) const XACKDEL: Command = Command {
         "xackdel",
         CommandGroup::Stream,
         "8.2.0",
-        "Acknowledges entries for a group, and deletes them from the stream.",
+        "Acknowledges entries for a consumer group and deletes them from the stream.",
     )
     .args(&[
         key("key").access(KeyAccess::DELETE_PART),
@@ -56,7 +56,7 @@ fn xack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let ids: Vec<StreamId> =
         args.from(3).map(|text| arguments::id(text, 0)).collect::<Result<_>>()?;
     let group = cx.get_mut::<Stream>(&key)?.and_then(|stream| stream.group_mut(name));
-    let group = group.expect("it was just seen");
+    let group = group.expect("the group exists");
     let acknowledged = ids.into_iter().filter(|&id| group.acknowledge(id)).count();
     if acknowledged > 0 {
         cx.changed_silently();
@@ -78,7 +78,7 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     reply.array(ids.len());
     let (mut acknowledged, mut deleted) = (false, false);
     for id in ids {
-        let group = stream.group_mut(name).expect("it was just seen");
+        let group = stream.group_mut(name).expect("the group exists");
         let was_pending = group.acknowledge(id);
         acknowledged |= was_pending;
         if !was_pending {
@@ -90,7 +90,7 @@ fn xackdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         }
         let fate = delete::delete(stream, id, references);
         deleted |= fate == Fate::Deleted;
-        // Acknowledged is acknowledged, even if the entry had gone before.
+        // An acknowledged entry is reported as deleted even if it was already gone from the stream.
         reply.integer(if fate == Fate::Kept { fate } else { Fate::Deleted } as i64);
     }
     if deleted {

@@ -1,4 +1,4 @@
-//! Adding entries.
+//! `XADD`.
 
 use quoris_resp::Writer;
 
@@ -52,7 +52,7 @@ const TOO_SMALL: CommandError = CommandError::fixed(
 );
 const TOO_LARGE: CommandError = CommandError::fixed("ERR Elements are too large to be stored");
 
-/// What the client said about the id.
+/// The ID argument of `XADD`.
 #[derive(Clone, Copy, Debug)]
 enum Wanted {
     /// `*`
@@ -73,13 +73,13 @@ impl Wanted {
         }
     }
 
-    /// The id of the next entry of a stream with this last id.
+    /// Returns the new entry's ID, given the stream's last ID.
     fn choose(self, last: StreamId, now_ms: u64) -> Result<StreamId> {
         let next = last.next().ok_or(EXHAUSTED)?;
         let id = match self {
             Wanted::Any if now_ms > last.ms => StreamId::new(now_ms, 0),
             Wanted::Any => next,
-            // A number that is used up does not carry over into another time.
+            // An exhausted sequence number does not carry over to the next millisecond.
             Wanted::At(ms) if ms == last.ms => {
                 StreamId::new(ms, last.seq.checked_add(1).ok_or(TOO_SMALL)?)
             }
@@ -116,7 +116,7 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     };
     let now_ms = cx.stamp_ms();
     let named = sender.map(|sender| (sender.producer, sender.name_of(words.clone())));
-    // The master has appended this entry, whatever this node remembers of the producer.
+    // On replay, the upstream master has already appended this entry, so skip deduplication.
     let is_appended = cx.is_replay() && matches!(wanted, Wanted::Exactly(id) if id > last);
     if let Some((producer, name)) = &named
         && !is_appended
@@ -152,7 +152,8 @@ fn xadd(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     Ok(())
 }
 
-/// The last id of the stream that is there or will be made.
+/// Returns the stream's last ID, or `0-0` if the stream will be created. Returns `None` if
+/// `NOMKSTREAM` prevents that.
 fn last_id(stream: Option<&Stream>, options: Options) -> Option<StreamId> {
     match stream {
         Some(stream) => Some(stream.last_id()),

@@ -1,4 +1,4 @@
-//! Reading ids and ranges of ids out of arguments, and writing entries.
+//! Parsers for stream IDs and ID ranges, and writers for entries.
 
 use quoris_resp::Writer;
 
@@ -12,10 +12,10 @@ const INVALID_ID: CommandError =
 const INVALID_START: CommandError = CommandError::fixed("ERR invalid start ID for the interval");
 const INVALID_END: CommandError = CommandError::fixed("ERR invalid end ID for the interval");
 
-/// The longest text that can be an id.
+/// Maximum length of a stream ID argument.
 const TEXT_BYTES_MAX: usize = 127;
 
-/// An id, `ms-seq` or `ms` alone; in the latter case its number is `missing`.
+/// Parses `ms-seq`, or `ms` alone with the sequence number `missing`.
 ///
 /// # Errors
 /// `ERR Invalid stream ID …`.
@@ -32,12 +32,12 @@ pub(super) fn id(text: &[u8], missing: u64) -> Result<StreamId> {
     Ok(StreamId { ms, seq })
 }
 
-/// The time of an id whose number is to be chosen, `ms-*`.
+/// Parses `ms-*` and returns its timestamp.
 pub(super) fn open_id(text: &[u8]) -> Option<u64> {
     number(text.strip_suffix(b"-*")?).filter(|_| text.len() <= TEXT_BYTES_MAX)
 }
 
-/// A number as C's `strtoull` reads it: blanks, a plus sign and zeros may stand before it.
+/// Parses a number like C's `strtoull`, allowing leading whitespace, a plus sign and leading zeros.
 fn number(text: &[u8]) -> Option<u64> {
     let text = text.trim_ascii_start();
     let digits = text.strip_prefix(b"+").unwrap_or(text);
@@ -50,7 +50,7 @@ fn number(text: &[u8]) -> Option<u64> {
     })
 }
 
-/// An id, or `-` or `+` for the smallest or greatest one.
+/// Parses an ID, or `-` and `+` for the minimum and maximum ID.
 ///
 /// # Errors
 /// `ERR Invalid stream ID …`.
@@ -62,10 +62,10 @@ pub(super) fn end(text: &[u8], missing: u64) -> Result<StreamId> {
     }
 }
 
-/// Where a range starts; behind the id if there is a `(` before it.
+/// Parses the start of a range. A `(` prefix makes it exclusive.
 ///
 /// # Errors
-/// `ERR Invalid stream ID …`, or that nothing is behind the greatest id.
+/// Fails if the ID is invalid, or is exclusive and has no successor.
 pub(super) fn range_start(text: &[u8]) -> Result<StreamId> {
     match text {
         [b'(', text @ ..] if !text.is_empty() => id(text, 0)?.next().ok_or(INVALID_START),
@@ -73,10 +73,10 @@ pub(super) fn range_start(text: &[u8]) -> Result<StreamId> {
     }
 }
 
-/// Where a range ends; before the id if there is a `(` before it.
+/// Parses the end of a range. A `(` prefix makes it exclusive.
 ///
 /// # Errors
-/// `ERR Invalid stream ID …`, or that nothing is before the smallest id.
+/// Fails if the ID is invalid, or is exclusive and has no predecessor.
 pub(super) fn range_end(text: &[u8]) -> Result<StreamId> {
     match text {
         [b'(', text @ ..] if !text.is_empty() => id(text, u64::MAX)?.previous().ok_or(INVALID_END),
@@ -84,20 +84,19 @@ pub(super) fn range_end(text: &[u8]) -> Result<StreamId> {
     }
 }
 
-/// Writes an id.
 #[inline]
 pub(super) fn write_id(reply: &mut Writer<'_>, id: StreamId) {
     id.with_text(|text| reply.bulk(text));
 }
 
-/// Writes an entry: its id, and its fields with their values.
+/// Writes an entry as its ID and its field-value pairs.
 #[inline]
 pub(super) fn write_entry(reply: &mut Writer<'_>, entry: &Entry<'_>) {
     reply.array(2);
     write_contents(reply, entry);
 }
 
-/// Writes an entry with how long it has been idle, in milliseconds, and how often it was delivered.
+/// Writes an entry followed by its idle time in milliseconds and its delivery count.
 pub(super) fn write_delivered(
     reply: &mut Writer<'_>,
     entry: &Entry<'_>,

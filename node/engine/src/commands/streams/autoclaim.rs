@@ -1,4 +1,4 @@
-//! Taking over whatever has been pending for long.
+//! `XAUTOCLAIM`.
 
 use alloc::vec::Vec;
 
@@ -21,7 +21,7 @@ pub(super) const XAUTOCLAIM: Command = Command {
         "xautoclaim",
         CommandGroup::Stream,
         "6.2.0",
-        "Makes entries that have been pending for long those of another consumer.",
+        "Transfers idle pending entries to another consumer.",
     )
     .args(&[
         key("key").access(KeyAccess::DELETE_PART),
@@ -42,7 +42,7 @@ const MIN_IDLE: CommandError =
     CommandError::fixed("ERR Invalid min-idle-time argument for XAUTOCLAIM");
 const COUNT: CommandError = CommandError::fixed("ERR COUNT must be > 0");
 
-/// How many pending entries are looked at for each that may be claimed.
+/// At most `COUNT` times this many pending entries are scanned.
 const ATTEMPTS: i64 = 10;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
@@ -84,7 +84,7 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     }
     meet(cx, &key, name, consumer)?;
     let now_ms = cx.stamp_ms() as i64;
-    let stream = cx.get_mut::<Stream>(&key)?.expect("it was just seen");
+    let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
     let swept = sweep(stream, name, consumer, options, now_ms);
     reply.array(3);
     write_id(reply, swept.next);
@@ -101,13 +101,14 @@ fn xautoclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     Ok(())
 }
 
-/// What came of it.
+/// The result of one `XAUTOCLAIM` scan.
 #[derive(Debug, Default)]
 struct Swept {
     claimed: Vec<StreamId>,
-    /// Pending entries that are no longer in the stream, and no longer pending either.
+    /// Pending entries that had been deleted from the stream and were dropped from the pending
+    /// list.
     gone: Vec<StreamId>,
-    /// Where to go on; `0-0` at the end.
+    /// The cursor for the next call; `0-0` when the scan is complete.
     next: StreamId,
 }
 
@@ -122,7 +123,7 @@ fn sweep(
     let (mut left, mut attempts) = (options.count, options.count * ATTEMPTS);
     let mut from = Some(options.start);
     loop {
-        let group = stream.group(name).expect("the caller has seen it");
+        let group = stream.group(name).expect("the group exists");
         let next = from.and_then(|from| group.pending().range(from..).next());
         let Some((&id, &pending)) = next else { return swept };
         if left == 0 || attempts == 0 {
@@ -132,7 +133,7 @@ fn sweep(
         from = id.next();
         let there = stream.contains(id);
         let idle_ms = now_ms.saturating_sub(pending.delivered_at_ms);
-        let group = stream.group_mut(name).expect("the caller has seen it");
+        let group = stream.group_mut(name).expect("the group exists");
         if !there {
             group.acknowledge(id);
             swept.gone.push(id);
@@ -149,5 +150,5 @@ fn sweep(
 
 fn take_over(group: &mut Group, id: StreamId, consumer: &[u8], now_ms: i64, deliveries: u64) {
     group.deliver(id, consumer, now_ms, deliveries);
-    group.consumer_mut(consumer).expect("it claims").active_at_ms = now_ms;
+    group.consumer_mut(consumer).expect("the consumer exists").active_at_ms = now_ms;
 }

@@ -1,4 +1,4 @@
-//! Taking over entries that another consumer has not acknowledged.
+//! `XCLAIM`.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -27,7 +27,7 @@ pub(super) const XCLAIM: Command = Command {
         "xclaim",
         CommandGroup::Stream,
         "5.0.0",
-        "Makes pending entries those of another consumer.",
+        "Transfers pending entries to another consumer.",
     )
     .args(&[
         key("key").access(KeyAccess::MODIFY),
@@ -83,14 +83,15 @@ impl Options {
         while let Some(word) = args.try_get(at) {
             at += 1 + found.parse_option(word, args.try_get(at + 1), now_ms)?;
         }
-        // A time that lies ahead, or before there was any, is taken for a mistake of a clock.
+        // As in Redis, a negative or future delivery time is treated as clock skew and replaced by
+        // the current time.
         if !(0..=now_ms).contains(&found.delivered_at_ms) {
             found.delivered_at_ms = now_ms;
         }
         Ok(found)
     }
 
-    /// Reads an option, and returns how many words its value took.
+    /// Parses one option and returns how many values it consumed.
     fn parse_option(&mut self, word: &[u8], value: Option<&[u8]>, now_ms: i64) -> Result<usize> {
         match value {
             _ if options::is(word, "force") => {
@@ -121,7 +122,8 @@ impl Options {
         Ok(1)
     }
 
-    /// Whether a pending entry has waited long enough, or may be made pending.
+    /// Returns whether the entry can be claimed: it has been idle long enough, or it is not pending
+    /// and `FORCE` is set.
     fn allow(&self, group: &Group, id: StreamId, now_ms: i64) -> bool {
         match group.pending().get(&id) {
             Some(pending) => {
@@ -132,7 +134,7 @@ impl Options {
         }
     }
 
-    /// How often an entry counts as delivered after this.
+    /// Returns the entry's delivery count after the claim.
     fn deliveries(&self, group: &Group, id: StreamId) -> u64 {
         self.deliveries.unwrap_or_else(|| match group.pending().get(&id) {
             None => 1 + u64::from(!self.just_id),
@@ -157,9 +159,9 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         cx.check_transient(entries.map(|entry| arguments::reply_bytes(&entry)))?;
     }
     meet(cx, &key, name, consumer)?;
-    let stream = cx.get_mut::<Stream>(&key)?.expect("it was just seen");
+    let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
     let mut changed = false;
-    let group = stream.group_mut(name).expect("it was just seen");
+    let group = stream.group_mut(name).expect("the group exists");
     if options.last_id > group.last_id {
         group.last_id = options.last_id;
         changed = true;
@@ -168,16 +170,16 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     let mut claimed = 0;
     for &id in &options.ids {
         if !stream.contains(id) {
-            changed |= stream.group_mut(name).expect("it was just seen").acknowledge(id);
+            changed |= stream.group_mut(name).expect("the group exists").acknowledge(id);
             continue;
         }
-        let group = stream.group_mut(name).expect("it was just seen");
+        let group = stream.group_mut(name).expect("the group exists");
         if !options.allow(group, id, now_ms) {
             continue;
         }
         let deliveries = options.deliveries(group, id);
         group.deliver(id, consumer, options.delivered_at_ms, deliveries);
-        group.consumer_mut(consumer).expect("it claims").active_at_ms = now_ms;
+        group.consumer_mut(consumer).expect("the consumer exists").active_at_ms = now_ms;
         write_claimed(reply, stream, id, options.just_id);
         claimed += 1;
     }
@@ -189,20 +191,20 @@ fn xclaim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(())
 }
 
-/// Writes a claimed entry, which is there, or its id alone.
+/// Writes a claimed entry, or only its ID. The entry must exist.
 pub(super) fn write_claimed(reply: &mut Writer<'_>, stream: &Stream, id: StreamId, just_id: bool) {
     if just_id {
         write_id(reply, id);
     } else {
-        write_entry(reply, &stream.get(id).expect("the caller has seen it"));
+        write_entry(reply, &stream.get(id).expect("the entry exists"));
     }
 }
 
-/// Notes that a consumer was seen, and makes it if it is new. The group exists.
+/// Updates a consumer's seen time, creating the consumer if necessary. The group must exist.
 pub(super) fn meet(cx: &mut WriteCx<'_>, key: &Key<'_>, group: &[u8], consumer: &[u8]) -> Result {
     let now_ms = cx.stamp_ms() as i64;
     let group = cx.get_mut::<Stream>(key)?.and_then(|stream| stream.group_mut(group));
-    let group = group.expect("the caller has seen it");
+    let group = group.expect("the group exists");
     let is_new = group.add_consumer(consumer, now_ms);
     group.consumer_mut(consumer).expect("added if missing").seen_at_ms = now_ms;
     if is_new {

@@ -1,4 +1,4 @@
-//! Deleting entries by id.
+//! `XDEL` and `XDELEX`.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -30,7 +30,7 @@ pub(super) const XDELEX: Command = Command {
         "xdelex",
         Group::Stream,
         "8.2.0",
-        "Deletes entries of a stream, and says what becomes of the groups that refer to them.",
+        "Deletes entries of a stream, with control over consumer group references.",
     )
     .args(&[key("key").access(KeyAccess::DELETE_PART), trimming::REFERENCES, IDS])
     .complexity("O(log(N)) for each id and group, where N is the number of entries")
@@ -47,14 +47,12 @@ const NO_COUNT: CommandError = CommandError::fixed("ERR Number of IDs must be a 
 const BAD_COUNT: CommandError =
     CommandError::fixed("ERR The `numids` parameter must match the number of arguments");
 
-/// What became of one entry, as `XDELEX` and `XACKDEL` answer it.
+/// The per-entry status code of `XDELEX` and `XACKDEL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It is not there.
     Missing = -1,
-    /// It was deleted.
     Deleted = 1,
-    /// A group still needs it.
+    /// The entry was not deleted because a consumer group still references it.
     Kept = 2,
 }
 
@@ -66,7 +64,7 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     }
     let ids: Vec<StreamId> =
         args.from(2).map(|text| arguments::id(text, 0)).collect::<Result<_>>()?;
-    let Some(stream) = cx.get_mut::<Stream>(&key)? else { unreachable!("it was just seen") };
+    let Some(stream) = cx.get_mut::<Stream>(&key)? else { unreachable!("the stream exists") };
     let deleted = ids.into_iter().filter(|&id| stream.remove(id)).count();
     if deleted > 0 {
         cx.changed(&key, EventClass::Stream, "xdel");
@@ -75,11 +73,11 @@ fn xdel(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     Ok(())
 }
 
-/// The options of `XDELEX` and `XACKDEL` from word `at` on: what becomes of references, and the words
-/// that are ids.
+/// Parses the options of `XDELEX` and `XACKDEL`, starting at index `at`. Returns the reference
+/// policy and the argument range of the IDs.
 ///
 /// # Errors
-/// `ERR syntax error`, or what is wrong with the number of ids.
+/// Fails on a syntax error, a missing `IDS` option or an invalid ID count.
 pub(super) fn parse(args: &Args<'_>, mut at: usize) -> Result<(References, Range<usize>)> {
     let (mut references, mut ids) = (None, None);
     while let Some(word) = args.try_get(at) {
@@ -101,10 +99,10 @@ pub(super) fn parse(args: &Args<'_>, mut at: usize) -> Result<(References, Range
     Ok((references.unwrap_or_default(), ids.ok_or(NO_IDS)?))
 }
 
-/// Reads ids. Where there is no stream, nobody looks at them.
+/// Parses the IDs. Callers skip this if the stream does not exist.
 ///
 /// # Errors
-/// That one is none.
+/// Fails if an ID is invalid.
 pub(super) fn ids(args: &Args<'_>, words: Range<usize>) -> Result<Vec<StreamId>> {
     args.within(words).map(|text| arguments::id(text, 0)).collect()
 }
@@ -132,7 +130,7 @@ fn xdelex(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(())
 }
 
-/// Deletes an entry unless it is needed.
+/// Deletes an entry, unless the policy is `ACKED` and a group still references it.
 pub(super) fn delete(stream: &mut Stream, id: StreamId, references: References) -> Fate {
     if references == References::Acknowledged && stream.is_referenced(id) {
         return Fate::Kept;
@@ -140,7 +138,7 @@ pub(super) fn delete(stream: &mut Stream, id: StreamId, references: References) 
     if stream.remove(id) { Fate::Deleted } else { Fate::Missing }
 }
 
-/// The answer where there is nothing to delete from.
+/// Writes the reply for a missing stream or group.
 pub(super) fn write_missing(reply: &mut Writer<'_>, ids: usize) {
     reply.array(ids);
     (0..ids).for_each(|_| reply.integer(Fate::Missing as i64));

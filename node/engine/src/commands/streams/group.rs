@@ -1,4 +1,4 @@
-//! Making, changing and removing consumer groups and consumers.
+//! `XGROUP`: management of consumer groups and consumers.
 
 use quoris_resp::Writer;
 
@@ -26,7 +26,7 @@ pub(super) const XGROUP: Command = Command {
 
 /// XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD entries-read]
 const CREATE: Command = Command {
-    spec: Spec::new("create", CommandGroup::Stream, "5.0.0", "Makes a consumer group.")
+    spec: Spec::new("create", CommandGroup::Stream, "5.0.0", "Creates a consumer group.")
         .sub_args(&[
             key("key").access(KeyAccess::INSERT),
             string("group"),
@@ -44,7 +44,7 @@ const CREATECONSUMER: Command = Command {
         "createconsumer",
         CommandGroup::Stream,
         "6.2.0",
-        "Makes a consumer of a group.",
+        "Creates a consumer in a group.",
     )
     .sub_args(&[key("key").access(KeyAccess::INSERT), string("group"), string("consumer")])
     .flags(Flags::DENYOOM),
@@ -53,7 +53,7 @@ const CREATECONSUMER: Command = Command {
 
 /// XGROUP DELCONSUMER key group consumer
 const DELCONSUMER: Command = Command {
-    spec: Spec::new("delconsumer", CommandGroup::Stream, "5.0.0", "Removes a consumer of a group.")
+    spec: Spec::new("delconsumer", CommandGroup::Stream, "5.0.0", "Deletes a consumer from a group.")
         .sub_args(&[
             key("key").access(KeyAccess::DELETE_PART),
             string("group"),
@@ -82,7 +82,7 @@ const SETID: Command = Command {
         "setid",
         CommandGroup::Stream,
         "5.0.0",
-        "Sets the last delivered id of a group.",
+        "Sets the last delivered ID of a group.",
     )
     .sub_args(&[
         key("key").access(KeyAccess::MODIFY),
@@ -134,7 +134,7 @@ struct Options {
 }
 
 impl Options {
-    /// Reads the options behind the id; `MKSTREAM` belongs to `CREATE` alone.
+    /// Parses the options after the ID. Only `CREATE` accepts `MKSTREAM`.
     fn parse(args: &Args<'_>, creates: bool) -> Result<Options> {
         let mut found = Options::default();
         let mut at = 5;
@@ -159,14 +159,14 @@ impl Options {
         Ok(found)
     }
 
-    /// How many entries the group has read. No more than were ever added, as far as a release `limits`
-    /// that.
+    /// Returns the `ENTRIESREAD` value. With `clamp`, which depends on the engine version, it is
+    /// capped at the number of entries ever added.
     fn entries_read_of(&self, stream: Option<&Stream>, limits: bool) -> Option<i64> {
         let added = stream.map_or(0, Stream::entries_added).cast_signed();
         self.entries_read.map(|read| if limits && added >= 0 { read.min(added) } else { read })
     }
 
-    /// Refuses repeated options, once it is known that there is something to apply them to.
+    /// Rejects repeated options. Callers check that the key and group exist first.
     fn check(&self, args: &Args<'_>) -> Result {
         if self.too_many {
             Err(CommandError::bad_subcommand("XGROUP", args.get(1)))
@@ -203,7 +203,7 @@ fn create(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(())
 }
 
-/// The group that the arguments name, which has to exist.
+/// Looks up a group. Fails if the stream or the group does not exist.
 fn group<'c>(cx: &'c mut WriteCx<'_>, key: &Key<'_>, name: &[u8]) -> Result<&'c mut Group> {
     let stream = cx.get_mut::<Stream>(key)?.ok_or(NO_KEY)?;
     stream.group_mut(name).ok_or_else(|| no_such_group(key.bytes, name))
@@ -242,7 +242,7 @@ fn destroy(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
         cx.discard(group);
         cx.changed_silently();
         cx.notify(EventClass::Stream, "xgroup-destroy", &key);
-        // Consumers that wait have to hear of it.
+        // Wake the group's blocked consumers so that they receive an error.
         cx.ready(&key);
     }
     Ok(())

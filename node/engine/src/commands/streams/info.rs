@@ -1,4 +1,4 @@
-//! Looking at streams, groups and consumers.
+//! `XINFO`: information about streams, groups and consumers.
 
 use quoris_resp::Writer;
 
@@ -71,7 +71,7 @@ fn help(_: &ReadCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result {
     helping::write(reply, TEXT)
 }
 
-/// Writes the name of a field of a map.
+/// Writes a map key.
 pub(super) fn field(reply: &mut Writer<'_>, name: &str) {
     reply.bulk(name.as_bytes());
 }
@@ -94,7 +94,7 @@ pub(super) fn write_named_id(reply: &mut Writer<'_>, name: &str, id: StreamId) {
     write_id(reply, id);
 }
 
-/// How far a group has read.
+/// Writes a group's `entries-read` and `lag` fields.
 pub(super) fn write_progress(reply: &mut Writer<'_>, stream: &Stream, group: &Group) {
     write_count_or_null(reply, "entries-read", group.entries_read);
     write_count_or_null(reply, "lag", stream.lag_of(group));
@@ -136,7 +136,8 @@ fn groups(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// How many entries, pending entries and so on `FULL` shows; 0 for all of them.
+/// Parses `FULL [COUNT count]`. Returns the limit per list (0 for unlimited), or `None` without
+/// `FULL`.
 fn full_count(args: &Args<'_>) -> Result<Option<usize>> {
     let bad = || CommandError::bad_subcommand("XINFO", args.get(1));
     match args.len() {
@@ -154,14 +155,14 @@ fn full_count(args: &Args<'_>) -> Result<Option<usize>> {
 fn stream(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let stream = cx.get::<Stream>(&cx.key(&args, 2))?.ok_or(NO_SUCH_KEY)?;
     let full = full_count(&args)?;
-    // Once, what there was nothing of was not mentioned.
+    // Older engine versions omit fields that have no data.
     let (none, is_whole) = (Producers::default(), cx.knows(REDIS_8_8));
     let producers = stream.producers().or(is_whole.then_some(&none));
     let about_producers = if producers.is_some() { 6 } else { 0 };
     reply.map(about_producers + if full.is_some() { 9 } else { 10 });
     write_count(reply, "length", stream.len() as i64);
     write_count(reply, "radix-tree-keys", stream.node_count() as i64);
-    // There is no radix tree here; this is what the smallest ones have.
+    // Streams are not stored in a radix tree. Report the node count of a minimal one.
     write_count(reply, "radix-tree-nodes", stream.node_count() as i64 + 1);
     write_named_id(reply, "last-generated-id", stream.last_id());
     write_named_id(reply, "max-deleted-entry-id", stream.max_deleted_id());

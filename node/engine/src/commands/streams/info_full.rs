@@ -1,4 +1,4 @@
-//! `XINFO STREAM … FULL`: entries, groups, consumers and what is pending.
+//! The reply of `XINFO STREAM … FULL`: entries, groups, consumers and pending entries.
 
 use quoris_resp::Writer;
 
@@ -7,8 +7,8 @@ use super::info::{field, write_count, write_named_id, write_progress};
 use crate::types::Stream;
 use crate::types::stream::{Consumer, Group, StreamId};
 
-/// Writes entries and groups, at most `count` of each kind of element. `is_whole`: says of groups how many
-/// entries were given back, even if there are none.
+/// Writes entries and groups, with at most `count` items per list. With `include_empty`,
+/// `nacked-count` is written even if it is zero.
 pub(super) fn write(reply: &mut Writer<'_>, stream: &Stream, count: usize, is_whole: bool) {
     field(reply, "entries");
     write_entries(reply, stream.range(StreamId::MIN, StreamId::MAX).take(count));

@@ -1,4 +1,4 @@
-//! Setting what a stream remembers beside its entries.
+//! `XSETID`: sets a stream's last ID and related metadata.
 
 use quoris_resp::Writer;
 
@@ -14,7 +14,7 @@ use crate::types::stream::StreamId;
 
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
 pub(super) const XSETID: Command = Command {
-    spec: Spec::new("xsetid", Group::Stream, "5.0.0", "Sets the last id of a stream.")
+    spec: Spec::new("xsetid", Group::Stream, "5.0.0", "Sets the last ID of a stream.")
         .args(&[
             key("key").access(KeyAccess::MODIFY),
             string("last-id"),
@@ -66,7 +66,7 @@ impl Options {
         Ok(found)
     }
 
-    /// Refuses what would contradict the entries that are there.
+    /// Rejects values that are inconsistent with the stream's entries.
     fn check(&self, stream: &Stream) -> Result {
         if self.id < stream.max_deleted_id() {
             return Err(BELOW_DELETED);

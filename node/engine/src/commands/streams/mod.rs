@@ -53,12 +53,13 @@ pub(super) const COMMANDS: &[Command] = &[
     trim::XTRIM,
 ];
 
-/// The id that a request names.
+/// Parses a stream ID argument. A missing sequence number is 0.
 pub(crate) fn entry_id(text: &[u8]) -> Option<StreamId> {
     arguments::id(text, 0).ok()
 }
 
-/// The producer that an `XADD` names at a word, and what the entry with these fields and values is called.
+/// Parses the `IDMP` or `IDMPAUTO` option of an `XADD` at index `at`. Returns the producer ID and
+/// the idempotent ID of the entry with these field-value pairs.
 pub(crate) fn producer_of<'a>(
     args: &Args<'a>,
     at: usize,
@@ -73,13 +74,13 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..end]).into_owned()
 }
 
-/// `NOGROUP No such key …`, the answer of commands that need a group.
+/// Returns the `NOGROUP` error of commands that read from a group.
 fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (text(key), text(group));
     CommandError::text(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
 }
 
-/// `NOGROUP No such consumer group …`, the answer of commands about a group.
+/// Returns the `NOGROUP` error of `XGROUP` and `XINFO`.
 fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (text(key), text(group));
     CommandError::text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))

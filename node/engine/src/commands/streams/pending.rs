@@ -1,4 +1,4 @@
-//! Looking at what is delivered and not acknowledged.
+//! `XPENDING`: inspects a group's pending entries list (PEL).
 
 use quoris_resp::Writer;
 
@@ -18,7 +18,7 @@ pub(super) const XPENDING: Command = Command {
         "xpending",
         CommandGroup::Stream,
         "5.0.0",
-        "Returns what a group has not acknowledged.",
+        "Returns the pending entries of a consumer group.",
     )
     .args(&[
         key("key").access(KeyAccess::READ),
@@ -36,11 +36,12 @@ pub(super) const XPENDING: Command = Command {
         .optional(),
     ])
     .tips(&["nondeterministic_output"])
-    .complexity("O(log(N)+M) where N is the number of pending entries and M that of entries looked at; O(C) for the summary of C consumers"),
+    .complexity("O(log(N)+M) where N is the number of pending entries and M the number scanned; O(C) for \
+     the summary of C consumers"),
     run: Run::Read(xpending),
 };
 
-/// Which pending entries a client wants to see.
+/// The arguments of the extended form of `XPENDING`.
 struct Filter<'a> {
     min_idle_ms: i64,
     start: StreamId,
@@ -83,7 +84,7 @@ fn xpending(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// How many there are, between which ids, and how many each consumer has.
+/// Writes the summary form: the total, the lowest and highest ID, and the count per consumer.
 fn summarise(group: &Group, reply: &mut Writer<'_>) {
     let pending = group.pending();
     reply.array(4);
@@ -108,7 +109,7 @@ fn summarise(group: &Group, reply: &mut Writer<'_>) {
 
 fn list(group: &Group, filter: &Filter<'_>, now_ms: i64, reply: &mut Writer<'_>) {
     let consumer = filter.consumer.map(|name| group.consumer(name));
-    // Without a name, those are meant that were given back.
+    // An empty consumer name selects the entries released with `XNACK`.
     let only_released = matches!((consumer, filter.consumer), (Some(None), Some([])));
     if matches!(consumer, Some(None)) && !only_released || filter.start > filter.end {
         reply.array(0);

@@ -1,5 +1,5 @@
-//! Appending an entry once, however often it is sent: the options of `XADD`, and the commands about
-//! what is remembered. The rules are those of Redis 8.6.
+//! Idempotent stream producers: the `IDMP` and `IDMPAUTO` options of `XADD`, `XCFGSET` and
+//! `XIDMPRECORD`, with the semantics of Redis 8.6.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -21,7 +21,7 @@ pub(super) const XCFGSET: Command = Command {
         "xcfgset",
         Group::Stream,
         "8.6.0",
-        "Says how long and how much a stream remembers of its producers.",
+        "Sets how long and how many idempotent IDs a stream retains per producer.",
     )
     .args(&[
         key("key").access(KeyAccess::MODIFY),
@@ -38,7 +38,7 @@ pub(super) const XIDMPRECORD: Command = Command {
         "xidmprecord",
         Group::Stream,
         "8.6.2",
-        "Remembers which producer has appended an entry, and as what.",
+        "Records the producer ID and idempotent ID of an existing entry.",
     )
     .args(&[
         key("key").access(KeyAccess::MODIFY),
@@ -78,20 +78,21 @@ const NO_ENTRY: CommandError = CommandError::fixed("ERR No such message in strea
 const OTHER_ENTRY: CommandError =
     CommandError::fixed("ERR IID already exists for this producer with a different stream ID");
 
-/// Who appends an entry, and how it is told from others.
+/// The `IDMP` or `IDMPAUTO` option of `XADD`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender<'a> {
-    /// The producer.
+    /// The producer ID.
     pub producer: &'a [u8],
-    /// What it calls the entry; if nothing, the contents tell.
+    /// The idempotent ID, or `None` to derive it from the entry's contents.
     name: Option<&'a [u8]>,
 }
 
 impl<'a> Sender<'a> {
-    /// Reads the option at word `at`, if it stands there, and returns how many words it takes.
+    /// Parses the option if it is at index `at`, and returns it with the number of arguments
+    /// consumed.
     ///
     /// # Errors
-    /// That a name is empty.
+    /// Fails if the producer ID or idempotent ID is empty.
     pub fn parse(args: &Args<'a>, at: usize) -> Result<Option<(Sender<'a>, usize)>> {
         let Some(word) = args.try_get(at) else { return Ok(None) };
         let is_automatic = is(word, "idmpauto");
@@ -113,22 +114,22 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Adds another option to what was there before.
+    /// Checks that this is the request's first idempotency option.
     ///
     /// # Errors
-    /// That there was one.
+    /// Fails if `before` is already set.
     pub fn only(self, before: Option<Sender<'a>>) -> Result<Option<Sender<'a>>> {
         if before.is_some() { Err(TWICE) } else { Ok(Some(self)) }
     }
 
     /// # Errors
-    /// That the client has chosen the id of the entry itself.
+    /// Fails unless the entry ID is `*`.
     pub fn check_id(text: &[u8]) -> Result {
         if text == b"*" { Ok(()) } else { Err(NOT_AUTOMATIC) }
     }
 
-    /// What the entry is called: the producer's name for it, or a hash of its fields and values that
-    /// does not depend on their order.
+    /// Returns the idempotent ID: the explicit one, or an order-independent hash of the field-value
+    /// pairs.
     pub fn name_of(&self, words: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
         if let Some(name) = self.name {
             return name.to_vec();
@@ -165,7 +166,7 @@ fn xcfgset(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
     if duration_s.is_none() && names_max.is_none() {
         return Err(NOTHING_TO_SET);
     }
-    let stream = cx.get_mut::<Stream>(&key)?.expect("it was just seen");
+    let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
     stream.with_producers(|producers| {
         let names_max = names_max.map_or(producers.names_max(), |count| count as usize);
         producers.configure(duration_s.unwrap_or(producers.duration_s()), names_max);

@@ -1,4 +1,4 @@
-//! Reading entries by id.
+//! `XLEN`, `XRANGE` and `XREVRANGE`.
 
 use quoris_resp::Writer;
 
@@ -20,14 +20,14 @@ pub(super) const XLEN: Command = Command {
 
 /// XRANGE key start end [COUNT count]
 pub(super) const XRANGE: Command = Command {
-    spec: Spec::new("xrange", Group::Stream, "5.0.0", "Returns the entries between two ids.")
+    spec: Spec::new("xrange", Group::Stream, "5.0.0", "Returns the entries in a range of IDs.")
         .args(&[
             key("key"),
             string("start"),
             string("end"),
             integer("count").after("COUNT").optional(),
         ])
-        .complexity("O(log(N)+M) where N is the number of entries and M that of entries returned"),
+        .complexity("O(log(N)+M) where N is the number of entries and M the number returned"),
     run: Run::Read(xrange),
 };
 
@@ -37,10 +37,10 @@ pub(super) const XREVRANGE: Command = Command {
         "xrevrange",
         Group::Stream,
         "5.0.0",
-        "Returns the entries between two ids, the last one first.",
+        "Returns the entries in a range of IDs, in reverse order.",
     )
     .args(&[key("key"), string("end"), string("start"), integer("count").after("COUNT").optional()])
-    .complexity("O(log(N)+M) where N is the number of entries and M that of entries returned"),
+    .complexity("O(log(N)+M) where N is the number of entries and M the number returned"),
     run: Run::Read(xrevrange),
 };
 
@@ -77,7 +77,7 @@ fn range(cx: &ReadCx<'_>, args: &Args<'_>, reply: &mut Writer<'_>, backwards: bo
     Ok(())
 }
 
-/// How many entries a client wants at most; the last `COUNT` counts.
+/// Parses the `COUNT` option. If it is repeated, the last one wins.
 fn count(args: &Args<'_>) -> Result<usize> {
     let mut count = usize::MAX;
     for at in (4..args.len()).step_by(2) {

@@ -1,4 +1,4 @@
-//! Reading what is new in several streams.
+//! `XREAD`.
 
 use alloc::vec::Vec;
 
@@ -18,7 +18,7 @@ use crate::types::stream::StreamId;
 
 /// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]
 pub(super) const XREAD: Command = Command {
-    spec: Spec::new("xread", Group::Stream, "5.0.0", "Returns the entries behind given ids.")
+    spec: Spec::new("xread", Group::Stream, "5.0.0", "Returns the entries after the given IDs from one or more streams.")
         .args(&[
             integer("count").after("COUNT").optional(),
             integer("milliseconds").after("BLOCK").optional(),
@@ -26,7 +26,8 @@ pub(super) const XREAD: Command = Command {
         ])
         .keys([Some(streams_from(1).access(KeyAccess::READ)), None, None])
         .differs(REPEATED)
-        .complexity("O(log(N)+M) for each stream, where N is the number of entries and M that of entries returned")
+        .complexity("O(log(N)+M) for each stream, where N is the number of entries and M the number \
+         returned")
         .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS)),
     run: Run::Read(xread),
 };
@@ -36,7 +37,8 @@ const NOT_HERE: CommandError = CommandError::fixed(
      <consumer> option.",
 );
 
-/// The first half of what stands behind `STREAMS`, which cannot come before word `earliest`.
+/// Returns the key spec for the first half of the arguments after `STREAMS`. That keyword cannot
+/// appear before index `earliest`.
 pub(super) const fn streams_from(earliest: usize) -> KeySpec {
     let others = &[("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1), ("GROUP", 2)];
     KeySpec {
@@ -71,8 +73,8 @@ fn xread(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// The id behind which a client wants to read; `$` is the last one of the stream. The last entry
-/// is what `+` asks for.
+/// Resolves the ID after which to read. `$` is the stream's last ID, and `+` selects the last
+/// entry.
 pub(super) fn after(text: &[u8], stream: Option<&Stream>) -> Result<StreamId> {
     match text {
         b"$" => Ok(stream.map_or(StreamId::MIN, Stream::last_id)),
@@ -82,13 +84,13 @@ pub(super) fn after(text: &[u8], stream: Option<&Stream>) -> Result<StreamId> {
     }
 }
 
-/// The id before that of the last entry; the last id of a stream without entries.
+/// Returns the ID just before the last entry, or the last ID if the stream is empty.
 fn before_last(stream: &Stream) -> StreamId {
     let last = stream.last_entry_id();
     last.map_or(stream.last_id(), |last| last.previous().unwrap_or(StreamId::MIN))
 }
 
-/// Begins the reply: a map from keys to entries, in RESP2 an array of pairs.
+/// Writes the reply header: a map from keys to entries in RESP3, an array of pairs in RESP2.
 fn reply_header(reply: &mut Writer<'_>, streams: usize) {
     if reply.is_resp3() {
         reply.map(streams);
@@ -97,7 +99,7 @@ fn reply_header(reply: &mut Writer<'_>, streams: usize) {
     }
 }
 
-/// Begins the part of the reply about one stream.
+/// Starts the reply element for one stream.
 pub(super) fn write_key(reply: &mut Writer<'_>, key: &[u8]) {
     if !reply.is_resp3() {
         reply.array(2);

@@ -1,4 +1,4 @@
-//! Reading as a consumer of a group.
+//! `XREADGROUP`.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -30,7 +30,7 @@ pub(super) const XREADGROUP: Command = Command {
         "xreadgroup",
         CommandGroup::Stream,
         "5.0.0",
-        "Delivers entries to a consumer of a group, or returns what it has not acknowledged.",
+        "Delivers new entries to a consumer of a group, or returns its pending entries.",
     )
     .args(&[
         block("group-block", &[string("group"), string("consumer")]).after("GROUP"),
@@ -41,7 +41,7 @@ pub(super) const XREADGROUP: Command = Command {
         block("streams", &[key("key").multiple(), string("id").multiple()]).after("STREAMS"),
     ])
     .keys([Some(streams_from(4).access(KeyAccess::READ)), None, None])
-    .complexity("O(log(N)+M) for each stream, where N is the number of entries and M that of entries returned")
+    .complexity("O(log(N)+M) for each stream, where N is the number of entries and M the number returned")
     .flags(Flags::BLOCKING.or(Flags::MOVABLE_KEYS))
     .growth(Growth::Unknown),
     run: Run::Write(xreadgroup),
@@ -59,12 +59,12 @@ const MEANINGLESS: CommandError = CommandError::fixed(
      just return an empty result set.",
 );
 
-/// What a consumer wants of a stream.
+/// The ID argument for one stream.
 #[derive(Clone, Copy, Debug)]
 enum From {
-    /// What nobody in the group has got: `>`.
+    /// `>`: entries not yet delivered to any consumer of the group.
     New,
-    /// What it has got itself behind this id, and not acknowledged.
+    /// The consumer's own pending entries, starting at this ID.
     History(StreamId),
 }
 
@@ -74,13 +74,13 @@ impl From {
             b"$" => Err(MEANINGLESS),
             b"+" => Err(LAST_IS_MEANINGLESS),
             b">" => Ok(From::New),
-            // The greatest id is Redis's own sign for `>`.
+            // Redis represents `>` internally as the maximum ID.
             _ => Ok(arguments::id(text, 0)?.next().map_or(From::New, From::History)),
         }
     }
 }
 
-/// A consumer that reads.
+/// The consumer and options of one `XREADGROUP` call.
 #[derive(Clone, Copy, Debug)]
 struct Reader<'a> {
     group: &'a [u8],
@@ -96,7 +96,7 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     if reading.claim_idle_ms.is_some() && !cx.knows(REDIS_8_8) {
         return Err(NOT_YET);
     }
-    let (group, consumer) = reading.group.expect("the grammar of this command has a group");
+    let (group, consumer) = reading.group.expect("XREADGROUP requires a group");
     let now_ms = cx.stamp_ms() as i64;
     let reader = Reader {
         group,
@@ -118,8 +118,8 @@ fn xreadgroup(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> R
     let begun = reply.open();
     let mut answered = 0;
     for (key, from) in wanted {
-        let stream = cx.get_mut::<Stream>(&key)?.expect("it was just seen");
-        let group = stream.group_mut(group).expect("it was just seen");
+        let stream = cx.get_mut::<Stream>(&key)?.expect("the stream exists");
+        let group = stream.group_mut(group).expect("the group exists");
         let is_new = group.add_consumer(consumer, now_ms);
         group.consumer_mut(consumer).expect("added if missing").seen_at_ms = now_ms;
         if let Some(write) = reader.plan(stream, from) {
@@ -155,25 +155,25 @@ fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     ))
 }
 
-/// What is to be delivered.
+/// The entries to deliver from one stream.
 #[derive(Debug)]
 enum Delivery {
-    /// Entries from this id on, as new ones.
+    /// New entries, starting at this ID.
     New(StreamId),
-    /// First these, which others have left lying, and then new ones.
+    /// These idle entries claimed from the pending list, followed by new entries.
     Claimed(Vec<StreamId>),
-    /// The consumer's pending entries from this id on.
+    /// The consumer's pending entries, starting at this ID.
     Again(StreamId),
 }
 
 impl Reader<'_> {
-    /// Charges the pending entries that the request creates, and checks that its reply fits. A stream
-    /// that is named again may return everything that is pending in it again.
+    /// Charges the allocation budget for the new pending entries and checks that the reply fits. A
+    /// stream that is listed twice may return all of its pending entries again.
     fn charge(&self, cx: &mut WriteCx<'_>, wanted: &[(Key<'_>, From)]) -> Result {
         let (mut meter, mut created, mut seen) = (Meter::new(cx.budget()), 0, BTreeSet::new());
         for (key, from) in wanted {
-            let stream = cx.get::<Stream>(key)?.expect("it was just seen");
-            let group = stream.group(self.group).expect("it was just seen");
+            let stream = cx.get::<Stream>(key)?.expect("the stream exists");
+            let group = stream.group(self.group).expect("the group exists");
             let is_repeated = wanted.len() > 1 && !seen.insert(key.bytes);
             if is_repeated {
                 let pending = group.pending().keys().take(self.count);
@@ -195,7 +195,8 @@ impl Reader<'_> {
         cx.charge(created * PENDING_BYTES)
     }
 
-    /// What there is for the consumer. Its history is an answer even if it is empty.
+    /// Decides what to deliver, or returns `None` if there is nothing. A history read always gets a
+    /// reply, even an empty one.
     fn plan(&self, stream: &mut Stream, from: From) -> Option<Delivery> {
         match (from, self.claim_idle_ms) {
             (From::History(start), _) => Some(Delivery::Again(start)),
@@ -213,7 +214,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Returns the entries that the consumer holds from now on.
+    /// Writes the entries and returns their IDs.
     fn deliver(
         &self,
         stream: &mut Stream,
@@ -232,8 +233,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Delivers what others have left lying, each with how long it has been idle and how often it had
-    /// been delivered, and new entries behind them.
+    /// Delivers claimed entries with their idle time and previous delivery count, followed by new
+    /// entries.
     fn deliver_claimed(
         &self,
         stream: &mut Stream,
@@ -242,15 +243,15 @@ impl Reader<'_> {
     ) -> Vec<StreamId> {
         let begun = reply.open();
         for &id in &ids {
-            let pending = stream.group(self.group).expect("the caller has seen it").pending()[&id];
-            let entry = stream.get(id).expect("only entries that are there are claimed");
+            let pending = stream.group(self.group).expect("the group exists").pending()[&id];
+            let entry = stream.get(id).expect("claimed entries exist");
             let idle_ms = self.now_ms.saturating_sub(pending.delivered_at_ms).max(0);
             write_delivered(reply, &entry, (idle_ms, pending.deliveries));
-            let group = stream.group_mut(self.group).expect("the caller has seen it");
+            let group = stream.group_mut(self.group).expect("the group exists");
             group.deliver(id, self.consumer, self.now_ms, pending.next_deliveries());
-            group.consumer_mut(self.consumer).expect("it reads").active_at_ms = self.now_ms;
+            group.consumer_mut(self.consumer).expect("the consumer exists").active_at_ms = self.now_ms;
         }
-        let next = stream.group(self.group).expect("the caller has seen it").last_id.next();
+        let next = stream.group(self.group).expect("the group exists").last_id.next();
         let left = self.count - ids.len();
         let new = next.map(|start| self.deliver_new(stream, start, left, reply));
         ids.extend(new.into_iter().flatten());
@@ -258,7 +259,7 @@ impl Reader<'_> {
         ids
     }
 
-    /// Delivers new entries from an id on, and returns which.
+    /// Delivers new entries starting at `start` and returns their IDs.
     fn deliver_new(
         &self,
         stream: &mut Stream,
@@ -281,14 +282,14 @@ impl Reader<'_> {
         for &id in &ids {
             stream.advance(self.group, id);
         }
-        let group = stream.group_mut(self.group).expect("the caller has seen it");
+        let group = stream.group_mut(self.group).expect("the group exists");
         if self.no_ack {
             return ids;
         }
         for &id in &ids {
             group.deliver(id, self.consumer, self.now_ms, 1);
         }
-        group.consumer_mut(self.consumer).expect("it reads").active_at_ms = self.now_ms;
+        group.consumer_mut(self.consumer).expect("the consumer exists").active_at_ms = self.now_ms;
         ids
     }
 
@@ -298,8 +299,8 @@ impl Reader<'_> {
         start: StreamId,
         reply: &mut Writer<'_>,
     ) -> Vec<StreamId> {
-        let group = stream.group(self.group).expect("the caller has seen it");
-        let consumer = group.consumer(self.consumer).expect("it reads");
+        let group = stream.group(self.group).expect("the group exists");
+        let consumer = group.consumer(self.consumer).expect("the consumer exists");
         let pending = consumer.pending().range(start..).take(self.count);
         let ids: Vec<StreamId> = pending.copied().collect();
         reply.array(ids.len());
@@ -312,7 +313,7 @@ impl Reader<'_> {
                 reply.null_array();
                 continue;
             }
-            let group = stream.group_mut(self.group).expect("the caller has seen it");
+            let group = stream.group_mut(self.group).expect("the group exists");
             group.deliver_again(id, self.now_ms);
         }
         ids

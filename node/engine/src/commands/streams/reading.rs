@@ -1,4 +1,4 @@
-//! The grammar that `XREAD` and `XREADGROUP` share.
+//! Argument parsing shared by `XREAD` and `XREADGROUP`.
 
 use core::ops::Range;
 
@@ -32,36 +32,36 @@ const UNBALANCED_GROUP: CommandError = CommandError::fixed(
      specified.",
 );
 
-/// Which of the two commands it is.
+/// Distinguishes `XREAD` from `XREADGROUP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Plain,
     Group,
 }
 
-/// A request to read.
+/// The parsed arguments.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading<'a> {
-    /// The most entries of each stream.
+    /// Maximum number of entries per stream.
     pub count: usize,
-    /// How long to wait in milliseconds, zero for ever; nothing if the client does not wait.
+    /// The `BLOCK` timeout in milliseconds. Zero means no timeout.
     pub block_ms: Option<u64>,
-    /// Group and consumer.
+    /// The group and consumer names.
     pub group: Option<(&'a [u8], &'a [u8])>,
     /// `NOACK`.
     pub no_ack: bool,
-    /// For how many milliseconds others must have left an entry lie that the consumer takes over.
+    /// `CLAIM`: minimum idle time in milliseconds of the pending entries to claim.
     pub claim_idle_ms: Option<i64>,
-    /// The word of the first key.
+    /// Argument index of the first key.
     first: usize,
     streams: usize,
 }
 
 impl<'a> Reading<'a> {
-    /// Reads the options.
+    /// Parses the request.
     ///
     /// # Errors
-    /// Redis's texts.
+    /// Returns Redis's error for an invalid or missing option.
     pub fn parse(args: &Args<'a>, kind: Kind) -> Result<Reading<'a>> {
         let mut reading = Reading {
             count: usize::MAX,
@@ -85,7 +85,7 @@ impl<'a> Reading<'a> {
         Ok(reading)
     }
 
-    /// Reads the option at a word, and returns how many words it takes.
+    /// Parses the option at index `at` and returns how many arguments it consumed.
     fn parse_option(&mut self, args: &Args<'a>, at: usize, kind: Kind) -> Result<usize> {
         let (word, more) = (args.get(at), args.len() - at - 1);
         if more > 0 && options::is(word, "block") {
@@ -93,7 +93,7 @@ impl<'a> Reading<'a> {
             return Ok(2);
         }
         if more > 0 && options::is(word, "count") {
-            // Zero and less stand for any number.
+            // Zero or a negative count means no limit.
             let count = options::integer(args.get(at + 1))?;
             self.count = usize::try_from(count).ok().filter(|&n| n > 0).unwrap_or(usize::MAX);
             return Ok(2);
@@ -130,12 +130,12 @@ impl<'a> Reading<'a> {
         Err(SYNTAX)
     }
 
-    /// The words that are keys.
+    /// Returns the argument indexes of the keys.
     pub fn keys(&self) -> Range<usize> {
         self.first..self.first + self.streams
     }
 
-    /// The word that says from where on to read the stream whose key is this word.
+    /// Returns the argument index of the ID that belongs to the key at index `key`.
     pub fn id_of(&self, key: usize) -> usize {
         key + self.streams
     }

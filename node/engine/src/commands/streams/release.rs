@@ -1,4 +1,4 @@
-//! Giving entries back that a consumer cannot deal with. The rules are those of Redis 8.8.
+//! `XNACK`: releases pending entries back to the group, with the semantics of Redis 8.8.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -22,7 +22,7 @@ pub(super) const XNACK: Command = Command {
         "xnack",
         CommandGroup::Stream,
         "8.8.0",
-        "Takes pending entries from their consumers, so that others can have them at once.",
+        "Releases pending entries so that other consumers can claim them immediately.",
     )
     .args(&[
         key("key").access(KeyAccess::MODIFY),
@@ -47,16 +47,16 @@ const BAD_DELIVERIES: CommandError =
     CommandError::fixed("ERR Invalid RETRYCOUNT value, must be >= 0");
 const NO_IDS: CommandError = CommandError::fixed("ERR syntax error, expected IDS keyword");
 
-/// What becomes of the number of deliveries.
+/// How the delivery count of a released entry changes.
 #[derive(Clone, Copy, Debug)]
 enum Deliveries {
-    /// The last one does not count.
+    /// `SILENT`: the last delivery is not counted.
     LessOne,
     Same,
     Exactly(u64),
 }
 
-/// No entry is delivered more often.
+/// The maximum delivery count, which `FATAL` sets.
 const MOST: u64 = i64::MAX as u64;
 
 impl Deliveries {
@@ -81,7 +81,7 @@ impl Deliveries {
 struct Request {
     deliveries: Deliveries,
     ids: Vec<StreamId>,
-    /// Entries become pending that were not.
+    /// `FORCE`: entries that are not pending are added to the pending list.
     force: bool,
 }
 
@@ -130,13 +130,13 @@ fn xnack(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     let Request { deliveries, ids, force } = Request::parse(&args)?;
     let mut released = 0;
     for id in ids {
-        let group = stream.group(name).expect("it was just seen");
+        let group = stream.group(name).expect("the group exists");
         let before = match group.pending().get(&id) {
             Some(pending) => pending.deliveries,
             None if force && stream.contains(id) => 0,
             None => continue,
         };
-        let group = stream.group_mut(name).expect("it was just seen");
+        let group = stream.group_mut(name).expect("the group exists");
         group.release(id, deliveries.after(before));
         released += 1;
     }

@@ -1,4 +1,4 @@
-//! Removing the oldest entries.
+//! `XTRIM`.
 
 use quoris_resp::Writer;
 
@@ -41,7 +41,7 @@ fn xtrim(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     }
     let trim = match options.trim(cx) {
         _ if options.ask_for_nothing() => return Err(NO_STRATEGY),
-        trim => trim?.expect("options ask for something or are wrong"),
+        trim => trim?.expect("a trimming strategy was given"),
     };
     let key = cx.key(&args, 1);
     let removed = cx.get_mut::<Stream>(&key)?.map(|stream| stream.trim(trim)).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The options of `XADD` and `XTRIM`: what to remove, how exactly, and what becomes of references.
+//! The trimming options of `XADD` and `XTRIM`: threshold, approximation, limit and reference
+//! policy.
 
 use crate::command::Args;
 use crate::commands::options;
@@ -34,32 +35,33 @@ const LIMIT_ALONE: CommandError = CommandError::fixed(
 const LIMIT_EXACT: CommandError =
     CommandError::fixed("ERR syntax error, LIMIT cannot be used without the special ~ option");
 
-/// The options of `XADD` before its id, or those of `XTRIM`.
+/// The options of `XTRIM`, or those before the ID of `XADD`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Options {
     threshold: Option<Threshold>,
     approximate: bool,
     limit: Option<u64>,
     references: Option<References>,
-    /// `NOMKSTREAM`.
     pub keep_missing: bool,
 }
 
 impl Options {
-    /// Reads options from word 2 on, and returns them with the first word that is none.
+    /// Parses the options after the key and returns them with the index of the first other
+    /// argument.
     ///
     /// # Errors
-    /// Those of the single options.
+    /// Fails if an option has an invalid value or conflicts with another.
     pub fn parse(args: &Args<'_>) -> Result<(Options, usize)> {
         let mut options = Options::default();
         let end = options.parse_from(args, 2)?;
         Ok((options, end))
     }
 
-    /// Reads more options from word `at` on, and returns the first word that is none.
+    /// Parses further options starting at index `at` and returns the index of the first other
+    /// argument.
     ///
     /// # Errors
-    /// Those of the single options.
+    /// Fails if an option has an invalid value or conflicts with another.
     pub fn parse_from(&mut self, args: &Args<'_>, mut at: usize) -> Result<usize> {
         while let Some(word) = args.try_get(at) {
             let more = at + 1 < args.len();
@@ -90,7 +92,7 @@ impl Options {
         Ok(())
     }
 
-    /// Reads `MAXLEN | MINID [= | ~] threshold`, and returns how many words that were.
+    /// Parses `MAXLEN | MINID [= | ~] threshold` and returns how many arguments it consumed.
     fn parse_threshold(&mut self, args: &Args<'_>, at: usize) -> Result<usize> {
         if self.threshold.is_some() {
             return Err(BOTH);
@@ -108,22 +110,23 @@ impl Options {
         Ok(words)
     }
 
-    /// Whether a word says what becomes of references. A second one is taken for something else.
+    /// Parses a reference policy and returns whether it did. A second policy is not treated as an
+    /// option.
     fn parse_references(&mut self, word: &[u8]) -> bool {
         let found = references(word).filter(|_| self.references.is_none());
         self.references = found.or(self.references);
         found.is_some()
     }
 
-    /// Whether nothing says what to remove, nor how much of it.
+    /// Returns whether neither a threshold nor a non-zero `LIMIT` was given.
     pub fn ask_for_nothing(&self) -> bool {
         self.threshold.is_none() && self.limit.unwrap_or(0) == 0
     }
 
-    /// The trimming that the options ask for, if any.
+    /// Returns the requested trim operation, if any.
     ///
     /// # Errors
-    /// That `LIMIT` has nothing to limit.
+    /// Fails if `LIMIT` is given without an approximate threshold.
     pub fn trim(&self, cx: &WriteCx<'_>) -> Result<Option<Trim>> {
         let Some(threshold) = self.threshold else {
             return match self.limit {
@@ -139,14 +142,14 @@ impl Options {
             None => 0,
         };
         let references = self.references.unwrap_or_default();
-        // References are looked for entry by entry anyway.
+        // `DELREF` and `ACKED` check every entry anyway, so they always trim exactly.
         let is_exact = references != References::Keep && cx.knows(REDIS_8_8);
         let approximate = self.approximate && !is_exact;
         Ok(Some(Trim { threshold, approximate, limit, references }))
     }
 }
 
-/// How many entries may go at once if nothing is said: a hundred nodes of them.
+/// Returns the default `LIMIT` of an approximate trim: the capacity of 100 stream nodes.
 fn default_limit(settings: &Settings) -> u64 {
     match settings.stream_node_entries.saturating_mul(100) {
         0 => 10_000,
@@ -154,7 +157,7 @@ fn default_limit(settings: &Settings) -> u64 {
     }
 }
 
-/// What `KEEPREF`, `DELREF` and `ACKED` mean.
+/// Parses `KEEPREF`, `DELREF` or `ACKED`.
 pub(super) fn references(word: &[u8]) -> Option<References> {
     match () {
         () if options::is(word, "keepref") => Some(References::Keep),

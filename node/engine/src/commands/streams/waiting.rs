@@ -1,13 +1,13 @@
-//! What a client that blocks in `XREAD` or `XREADGROUP` waits for.
+//! Support for clients blocked in `XREAD` or `XREADGROUP`.
 //!
-//! The engine itself never waits: with `BLOCK` or without, both commands answer null where there is
-//! nothing to read. Whoever keeps clients waiting runs the command first. If it answers null and
-//! [`waiting`] returns something, the client may wait until one of the keys is touched, and then
-//! [`Waiting::words`] is the request to run again, for all of its keys as in Redis 7.2; null once
-//! more means to go on waiting.
+//! The engine never blocks. With or without `BLOCK`, both commands reply with null if there is
+//! nothing to read. The gateway runs the command first. If the reply is null and [`blocked_read`]
+//! returns `Some`, it blocks the client until one of the keys is modified and then runs
+//! [`BlockedStreamRead::retry_args`], for all keys as in Redis 7.2. Another null reply keeps the
+//! client blocked.
 //!
-//! `$` is the last id of a stream when the client begins to wait, so the request that is repeated
-//! names that id instead. `>` means what the group has not read by then, and stays.
+//! `$` means the stream's last ID at the time the client blocks, so the retried request contains
+//! that ID instead. `>` is evaluated at each attempt and is left unchanged.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -19,20 +19,20 @@ use crate::keyspace::ValueRef;
 use crate::types::Stream;
 use crate::types::stream::StreamId;
 
-/// A request that may wait.
+/// A stream read that can block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// How long, in milliseconds; 0 for ever.
+    /// The timeout in milliseconds; 0 for none.
     pub block_ms: u64,
-    /// Which words are the keys.
+    /// Argument indexes of the keys.
     pub keys: Range<usize>,
-    /// The request to run again. Its words are those of the client's, but for `$` and `+`.
+    /// The request to retry: the client's arguments, with `$` and `+` replaced by concrete IDs.
     pub words: Vec<Vec<u8>>,
-    /// The consumer group, if the client waits as one of its consumers.
+    /// The consumer group, for `XREADGROUP`.
     pub group: Option<Vec<u8>>,
 }
 
-/// Whether a request is one of the two commands with `BLOCK` in it, and well formed.
+/// Returns whether the request is a well-formed `XREAD` or `XREADGROUP` with `BLOCK`.
 pub fn asks_to_wait(args: &Args<'_>) -> bool {
     parse(args).is_some_and(|reading| reading.block_ms.is_some())
 }
@@ -46,16 +46,18 @@ fn parse<'a>(args: &Args<'a>) -> Option<Reading<'a>> {
     Reading::parse(args, kind).ok()
 }
 
-/// What the client of a request waits for, if it is one of the two commands with `BLOCK` in it and
-/// well formed. To be asked at the point of the log at which the request found nothing, with the
-/// time in milliseconds since the Unix epoch at which it ran.
+/// Describes what the client blocks on, if the request is a well-formed `XREAD` or `XREADGROUP`
+/// with `BLOCK`.
+///
+/// Must be called at the log position where the request found no data. `now_ms` is the Unix time in
+/// milliseconds at which it ran.
 pub fn waiting(engine: &Engine, db: u16, now_ms: u64, args: Args<'_>) -> Option<Waiting> {
     let reading = parse(&args)?;
     let block_ms = reading.block_ms?;
     let mut words: Vec<Vec<u8>> = args.from(0).map(<[u8]>::to_vec).collect();
     for key in reading.keys() {
         let id = &mut words[reading.id_of(key)];
-        // An empty stream has no last entry, so that the next one is it.
+        // `+` blocks only on an empty stream, where the next entry will be the last one.
         if id == b"$" || id == b"+" {
             let stream = stream(engine, db, now_ms, args.get(key));
             *id = stream.map_or(StreamId::MIN, Stream::last_id).with_text(<[u8]>::to_vec);
@@ -65,8 +67,8 @@ pub fn waiting(engine: &Engine, db: u16, now_ms: u64, args: Args<'_>) -> Option<
     Some(Waiting { block_ms, keys: reading.keys(), words, group })
 }
 
-/// How many of the consumers that wait in a group for a key would get an answer now: `most` if it
-/// is that the group is no longer there, and else not more than there are new entries.
+/// Returns how many of a group's blocked consumers, up to `max_count`, would get a reply now. That
+/// is at most one per new entry, or `max_count` if the group no longer exists.
 pub fn answers(engine: &Engine, db: u16, key: &[u8], group: &[u8], most: usize) -> usize {
     let stream = stream(engine, db, 0, key);
     let found = stream.and_then(|stream| Some((stream, stream.group(group)?)));
@@ -75,7 +77,8 @@ pub fn answers(engine: &Engine, db: u16, key: &[u8], group: &[u8], most: usize) 
     next.map_or(0, |next| stream.range(next, StreamId::MAX).take(most).count())
 }
 
-/// The stream at a key, if there is one at this time or that of the last stamp.
+/// Returns the stream at `key`, unless it has expired at `now_ms` or at the last applied entry's
+/// time.
 fn stream<'e>(engine: &'e Engine, db: u16, now_ms: u64, key: &[u8]) -> Option<&'e Stream> {
     let keyspace = engine.keyspace();
     let now_ms = now_ms.max(engine.last_stamp().now_ms);

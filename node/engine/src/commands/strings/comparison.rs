@@ -1,13 +1,13 @@
-//! Conditions on the string that a key holds: `IFEQ`, `IFNE`, and by digest `IFDEQ`, `IFDNE`.
+//! Conditions on a key's string value: `IFEQ` and `IFNE`, and their digest forms `IFDEQ` and
+//! `IFDNE`.
 //!
-//! The rules are Redis 8.4's. Valkey has the first since 8.1, with the same meaning.
+//! The semantics are those of Redis 8.4. Valkey 8.1 has `IFEQ` with the same meaning.
 
 use crate::commands::options::is;
 use crate::error::{CommandError, Result};
 use crate::keyspace::StringRef;
 use crate::spec::{Arg, string};
 
-/// The four conditions, for declarations.
 pub(super) const IFEQ: Arg = string("ifeq-value").after("IFEQ");
 pub(super) const IFNE: Arg = string("ifne-value").after("IFNE");
 pub(super) const IFDEQ: Arg = string("ifdeq-digest").after("IFDEQ");
@@ -19,15 +19,15 @@ const NO_DIGEST: CommandError =
 /// A condition on a string.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Comparison<'a> {
-    /// What is compared with.
+    /// The value or digest to compare with.
     other: &'a [u8],
     by_digest: bool,
-    /// Whether both have to be equal, or different.
+    /// `true` for `IFEQ` and `IFDEQ`.
     equal: bool,
 }
 
 impl<'a> Comparison<'a> {
-    /// The condition that a word and the one behind it state.
+    /// Parses an option name and its operand.
     pub fn of_option(word: &[u8], other: &'a [u8]) -> Option<Comparison<'a>> {
         let (by_digest, equal) = match word {
             _ if is(word, "ifeq") => (false, true),
@@ -39,15 +39,15 @@ impl<'a> Comparison<'a> {
         Some(Comparison { other, by_digest, equal })
     }
 
-    /// Whether it is stated by the same option.
+    /// Returns whether both conditions use the same option.
     pub fn is_like(self, other: Comparison<'_>) -> bool {
         (self.by_digest, self.equal) == (other.by_digest, other.equal)
     }
 
-    /// Whether it holds for a string, or for none: that differs from every string.
+    /// Evaluates the condition. A missing key differs from every value.
     ///
     /// # Errors
-    /// That a digest is not one; what no string is compared with is not looked at.
+    /// Fails if the digest has the wrong length. It is not checked for a missing key.
     pub fn holds(self, string: Option<StringRef<'_>>) -> Result<bool> {
         let Some(string) = string else { return Ok(!self.equal) };
         if !self.by_digest {
@@ -61,10 +61,9 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Characters of a digest.
 const DIGEST_LEN: usize = 16;
 
-/// What `DIGEST` answers of a string: its XXH3 hash of 64 bits, as hexadecimal digits.
+/// Returns the `DIGEST` of a string: its 64-bit XXH3 hash in hexadecimal.
 pub(super) fn digest(bytes: &[u8]) -> [u8; DIGEST_LEN] {
     let hash = xxhash_rust::xxh3::xxh3_64(bytes);
     core::array::from_fn(|at| b"0123456789abcdef"[(hash >> (60 - 4 * at)) as usize & 15])
@@ -74,8 +73,7 @@ pub(super) fn digest(bytes: &[u8]) -> [u8; DIGEST_LEN] {
 mod tests {
     use super::*;
 
-    /// As a report to Redis's developers shows them, and the empty string's from the algorithm's
-    /// own tests.
+    /// The first vector comes from a Redis bug report, and the second from the XXH3 test suite.
     #[test]
     fn digests_are_those_of_redis() {
         let leading_zeros = b"v8lf0c11xh8ymlqztfd3eeq16kfn4sspw7fqmnuuq3k3t75em5wdizgcdw7uc26nnf961u2jkfzkjytls2kwlj7626sd";

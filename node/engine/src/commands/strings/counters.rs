@@ -1,4 +1,4 @@
-//! Strings as counters.
+//! `INCR`, `DECR`, `INCRBY`, `DECRBY` and `INCRBYFLOAT`.
 
 use quoris_resp::Writer;
 
@@ -12,7 +12,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, double, integer, key};
 
 /// INCR key
 pub(super) const INCR: Command = Command {
-    spec: Spec::new("incr", Group::String, "1.0.0", "Adds one to the integer at a key.")
+    spec: Spec::new("incr", Group::String, "1.0.0", "Increments the integer value of a key by one.")
         .args(&[key("key").access(KeyAccess::UPDATE)])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(incr),
@@ -20,7 +20,7 @@ pub(super) const INCR: Command = Command {
 
 /// DECR key
 pub(super) const DECR: Command = Command {
-    spec: Spec::new("decr", Group::String, "1.0.0", "Subtracts one from the integer at a key.")
+    spec: Spec::new("decr", Group::String, "1.0.0", "Decrements the integer value of a key by one.")
         .args(&[key("key").access(KeyAccess::UPDATE)])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(decr),
@@ -28,7 +28,7 @@ pub(super) const DECR: Command = Command {
 
 /// INCRBY key increment
 pub(super) const INCRBY: Command = Command {
-    spec: Spec::new("incrby", Group::String, "1.0.0", "Adds a number to the integer at a key.")
+    spec: Spec::new("incrby", Group::String, "1.0.0", "Increments the integer value of a key by a number.")
         .args(&[key("key").access(KeyAccess::UPDATE), integer("increment")])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(incrby),
@@ -36,7 +36,7 @@ pub(super) const INCRBY: Command = Command {
 
 /// DECRBY key decrement
 pub(super) const DECRBY: Command = Command {
-    spec: Spec::new("decrby", Group::String, "1.0.0", "Subtracts a number from an integer.")
+    spec: Spec::new("decrby", Group::String, "1.0.0", "Decrements the integer value of a key by a number.")
         .args(&[key("key").access(KeyAccess::UPDATE), integer("decrement")])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(decrby),
@@ -44,9 +44,10 @@ pub(super) const DECRBY: Command = Command {
 
 /// INCRBYFLOAT key increment
 pub(super) const INCRBYFLOAT: Command = Command {
-    spec: Spec::new("incrbyfloat", Group::String, "2.6.0", "Adds to the decimal number at a key.")
+    spec: Spec::new("incrbyfloat", Group::String, "2.6.0", "Increments the value of a key by a floating-point number.")
         .args(&[key("key").access(KeyAccess::UPDATE), double("increment")])
-        .differs("Adds exactly, in decimal, where Redis rounds as long doubles do; numbers stay in the range of a double.")
+        .differs("Uses exact decimal arithmetic, whereas Redis rounds to `long double`. Values are \
+         limited to the range of a double.")
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(incrbyfloat),
 };

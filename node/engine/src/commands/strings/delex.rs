@@ -1,4 +1,4 @@
-//! Deleting a string if it is what the client believes, and the digest to believe in.
+//! Conditional deletion (`DELEX`, `DELIFEQ`) and `DIGEST`.
 
 use quoris_resp::Writer;
 
@@ -12,13 +12,13 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, key, one_of, string};
 
 /// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
 ///
-/// The rules are Redis 8.4's; Valkey 9.2 has the first two conditions.
+/// The semantics are those of Redis 8.4. Valkey 9.2 has only `IFEQ` and `IFNE`.
 pub(super) const DELEX: Command = Command {
     spec: Spec::new(
         "delex",
         Group::String,
         "8.4.0",
-        "Deletes a key if its string or the digest of it is equal to another, or is not.",
+        "Deletes a key, optionally only if its value or digest satisfies a condition.",
     )
     .args(&[
         key("key").access(KeyAccess::DELETE_PART),
@@ -37,9 +37,9 @@ pub(super) const DELEX: Command = Command {
 
 /// DELIFEQ key value
 ///
-/// A command of Valkey 9.0; Redis has DELEX.
+/// Added in Valkey 9.0. The Redis equivalent is `DELEX`.
 pub(super) const DELIFEQ: Command = Command {
-    spec: Spec::new("delifeq", Group::String, "9.0.0", "Deletes a key if it holds this string.")
+    spec: Spec::new("delifeq", Group::String, "9.0.0", "Deletes a key if its value equals the given string.")
         .args(&[key("key").access(KeyAccess::DELETE_PART), string("value")])
         .flags(Flags::FAST),
     run: Run::Write(delifeq),
@@ -47,7 +47,7 @@ pub(super) const DELIFEQ: Command = Command {
 
 /// DIGEST key
 ///
-/// A command of Redis 8.4.
+/// Added in Redis 8.4.
 pub(super) const DIGEST: Command = Command {
     spec: Spec::new("digest", Group::String, "8.4.0", "Returns the XXH3 hash of a string.")
         .args(&[key("key").access(KeyAccess::READ)])

@@ -1,4 +1,4 @@
-//! Reading whole strings.
+//! `GET`, `MGET` and `STRLEN`.
 
 use quoris_resp::Writer;
 
@@ -11,7 +11,7 @@ use crate::spec::{Flags, Group, KeyAccess, Spec, key};
 
 /// GET key
 pub(super) const GET: Command = Command {
-    spec: Spec::new("get", Group::String, "1.0.0", "Returns the string at a key.")
+    spec: Spec::new("get", Group::String, "1.0.0", "Returns the string value of a key.")
         .args(&[key("key")])
         .flags(Flags::FAST),
     run: Run::Read(get),
@@ -27,7 +27,7 @@ pub(super) const STRLEN: Command = Command {
 
 /// MGET key [key …]
 pub(super) const MGET: Command = Command {
-    spec: Spec::new("mget", Group::String, "1.0.0", "Returns the strings at several keys.")
+    spec: Spec::new("mget", Group::String, "1.0.0", "Returns the string values of several keys.")
         .tips(&["request_policy:multi_shard"])
         .args(&[key("key").multiple()])
         .differs(REPEATED)
@@ -49,7 +49,7 @@ fn strlen(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// A key of another type counts as missing.
+/// Keys that are not strings are reported as null.
 fn mget(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     let mut repeated = Repeated::new(reply, cx.settings());
     reply.array(args.len() - 1);

@@ -1,4 +1,4 @@
-//! Reading a string and changing its lifetime in one step.
+//! `GETDEL` and `GETEX`.
 
 use quoris_resp::Writer;
 
@@ -21,7 +21,7 @@ pub(super) const GETDEL: Command = Command {
 
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(super) const GETEX: Command = Command {
-    spec: Spec::new("getex", Group::String, "6.2.0", "Returns a string and sets when it expires.")
+    spec: Spec::new("getex", Group::String, "6.2.0", "Returns the string value of a key and optionally changes its TTL.")
         .args(&[key("key").access(KeyAccess::UPDATE), LIFETIME_OR_PERSIST])
         .flags(Flags::FAST),
     run: Run::Write(getex),

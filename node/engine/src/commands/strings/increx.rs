@@ -1,6 +1,6 @@
-//! Adding to a number within bounds, and setting when it expires, at once.
+//! `INCREX`: atomically increments a number within bounds and sets its TTL.
 //!
-//! The rules are Redis 8.8's, which are those of Valkey 9.2.
+//! The semantics are those of Redis 8.8 and Valkey 9.2.
 
 use core::cmp::Ordering;
 use core::mem;
@@ -24,7 +24,7 @@ pub(super) const INCREX: Command = Command {
         "increx",
         Group::String,
         "8.8.0",
-        "Adds to a number within bounds, and sets when it expires.",
+        "Increments a number within bounds and optionally changes its TTL.",
     )
     .args(&[
         key("key").access(KeyAccess::UPDATE),
@@ -37,7 +37,8 @@ pub(super) const INCREX: Command = Command {
         token("enx", "ENX").optional(),
     ])
     .differs(
-        "Adds decimal numbers exactly, as INCRBYFLOAT does; they stay in the range of a double.",
+        "Uses exact decimal arithmetic, like `INCRBYFLOAT`. Values are limited to the range \
+         of a double.",
     )
     .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(increx),
@@ -60,7 +61,7 @@ const APPLIED_OVERFLOW: CommandError = CommandError::fixed("ERR applied incremen
 const APPLIED_INFINITE: CommandError =
     CommandError::fixed("ERR applied increment would be Infinity");
 
-/// The words of a request; each option may be given once.
+/// The parsed options. Each may be given once.
 #[derive(Default)]
 struct Options<'a> {
     by: Option<By>,
@@ -133,7 +134,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// What is to become of the key's lifetime if the number changes; `ENX` is looked at later.
+    /// Returns the TTL change to apply if the value changes. The caller handles `ENX`.
     fn expiry(&self, now_ms: u64) -> Result<Expiry> {
         match self.lifetime {
             None if self.only_if_none => Err(NO_EXPIRY),
@@ -146,7 +147,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// How much to add, and where the sum has to stay.
+/// The increment and the bounds of the result.
 enum Step {
     Integer { by: i64, lower: i64, upper: i64 },
     Float { by: Decimal, lower: Decimal, upper: Decimal },
@@ -203,7 +204,7 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
                 return Ok(());
             }
             let applied = i64::try_from(within - i128::from(old)).map_err(|_| APPLIED_OVERFLOW)?;
-            // It was clamped to integers of 64 bits.
+            // The bounds are `i64` values, so the clamped sum fits.
             let new = within as i64;
             cx.put_integer(&key, new, Expiry::Keep);
             cx.changed(&key, EventClass::String, "incrby");
@@ -223,7 +224,7 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
                 Some(sum) if sum.compare(lower) == Ordering::Less => lower,
                 Some(sum) if sum.compare(upper) == Ordering::Greater => upper,
                 Some(sum) => sum,
-                // Beyond what can be told, on the side that it was moving to.
+                // On overflow, use the bound in the direction of the increment.
                 None if by.compare(Decimal::ZERO) == Ordering::Less => lower,
                 None => upper,
             };
@@ -245,7 +246,7 @@ fn increx(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(())
 }
 
-/// Writes a number with all its places, where a double would lose some.
+/// Writes a preformatted number as a double, which avoids losing digits in an `f64`.
 fn write_float(reply: &mut Writer<'_>, text: &str) {
     if reply.is_resp3() {
         reply.raw(&[b",", text.as_bytes(), b"\r\n"].concat());
@@ -254,7 +255,7 @@ fn write_float(reply: &mut Writer<'_>, text: &str) {
     }
 }
 
-/// Sets the expiry of the key that was just written; a time that has come deletes it.
+/// Applies the TTL change to the key just written. A time in the past deletes the key.
 fn set_expiry(cx: &mut WriteCx<'_>, key: &Key<'_>, expiry: Expiry) {
     match expiry {
         Expiry::Keep => {}

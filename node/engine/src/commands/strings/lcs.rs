@@ -1,4 +1,4 @@
-//! The longest common subsequence of two strings.
+//! `LCS`: the longest common subsequence of two strings.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -28,7 +28,7 @@ pub(super) const LCS: Command = Command {
     run: Run::Read(lcs),
 };
 
-/// Both keys are told by one specification, as Redis tells them.
+/// One key spec covers both keys, as in Redis.
 const BOTH: KeySpec = KeySpec {
     find: Find::Range { last: 1, step: 1, limit: 0 },
     ..KeySpec::single(1).access(KeyAccess::READ)
@@ -108,7 +108,7 @@ fn string_at(cx: &ReadCx<'_>, args: &Args<'_>, word: usize) -> Result<Vec<u8>> {
     }
 }
 
-/// A run of equal bytes: where it starts in each string, and how long it is.
+/// A run of equal bytes: its start in each string, and its length.
 struct Match {
     one: usize,
     two: usize,
@@ -117,12 +117,12 @@ struct Match {
 
 struct Common {
     text: Vec<u8>,
-    /// From the end of the strings to their start, the order in which Redis reports them.
+    /// Ordered from the end of the strings to the start, as Redis reports them.
     matches: Vec<Match>,
 }
 
-/// Dynamic programming over lengths of common subsequences of prefixes, then the walk back that
-/// Redis does, so that ties are broken alike.
+/// Computes the LCS by dynamic programming. Backtracks the same way as Redis, so that ties are
+/// broken identically.
 fn common(one: &[u8], two: &[u8]) -> Common {
     let lengths = table(one, two);
     let width = two.len() + 1;

@@ -1,4 +1,4 @@
-//! Storing several strings at once.
+//! `MSET`, `MSETNX` and `MSETEX`.
 
 use core::ops::Range;
 
@@ -16,7 +16,7 @@ use crate::spec::{
 
 /// MSET key value [key value …]
 pub(super) const MSET: Command = Command {
-    spec: Spec::new("mset", Group::String, "1.0.1", "Sets several keys to strings.")
+    spec: Spec::new("mset", Group::String, "1.0.1", "Atomically sets the string values of several keys.")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .args(&[
             block("data", &[key("key").access(KeyAccess::OVERWRITE), string("value")]).multiple()
@@ -32,7 +32,7 @@ pub(super) const MSETNX: Command = Command {
         "msetnx",
         Group::String,
         "1.0.1",
-        "Sets several keys to strings if none of them exists.",
+        "Atomically sets the string values of several keys, only if none of them exists.",
     )
     .args(&[block("data", &[key("key").access(KeyAccess::CREATE), string("value")]).multiple()])
     .flags(Flags::DENYOOM)
@@ -43,13 +43,14 @@ pub(super) const MSETNX: Command = Command {
 /// MSETEX numkeys key value [key value …] [NX | XX]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
 ///
-/// The rules are Redis 8.4's, which are those of Valkey 9.1.
+/// The semantics are those of Redis 8.4 and Valkey 9.1.
 pub(super) const MSETEX: Command = Command {
     spec: Spec::new(
         "msetex",
         Group::String,
         "8.4.0",
-        "Sets several keys to strings with one lifetime, if all or none of them exist.",
+        "Atomically sets several keys with a shared TTL, optionally only if all or none of \
+         them exist.",
     )
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .args(&[

@@ -1,4 +1,4 @@
-//! Parts of strings.
+//! `APPEND`, `SETRANGE`, `GETRANGE` and `SUBSTR`.
 
 use quoris_resp::Writer;
 
@@ -23,7 +23,7 @@ pub(super) const APPEND: Command = Command {
 
 /// SETRANGE key offset value
 pub(super) const SETRANGE: Command = Command {
-    spec: Spec::new("setrange", Group::String, "2.2.0", "Overwrites a part of a string.")
+    spec: Spec::new("setrange", Group::String, "2.2.0", "Overwrites part of a string, starting at an offset.")
         .args(&[key("key").access(KeyAccess::MODIFY), integer("offset"), string("value")])
         .flags(Flags::DENYOOM)
         .growth(Growth::Extends(setrange_end)),
@@ -32,7 +32,7 @@ pub(super) const SETRANGE: Command = Command {
 
 /// GETRANGE key start end
 pub(super) const GETRANGE: Command = Command {
-    spec: Spec::new("getrange", Group::String, "2.4.0", "Returns a part of a string.")
+    spec: Spec::new("getrange", Group::String, "2.4.0", "Returns a substring of a string.")
         .args(&[key("key"), integer("start"), integer("end")])
         .complexity("O(N) where N is the length of the returned string."),
     run: Run::Read(getrange),
@@ -40,7 +40,7 @@ pub(super) const GETRANGE: Command = Command {
 
 /// SUBSTR key start end
 pub(super) const SUBSTR: Command = Command {
-    spec: Spec::new("substr", Group::String, "1.0.0", "Returns a part of a string: now GETRANGE.")
+    spec: Spec::new("substr", Group::String, "1.0.0", "Returns a substring of a string. Superseded by GETRANGE.")
         .args(&[key("key"), integer("start"), integer("end")])
         .complexity("O(N) where N is the length of the returned string."),
     run: Run::Read(getrange),
@@ -97,7 +97,7 @@ fn getrange(cx: &ReadCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     Ok(())
 }
 
-/// The bytes from `start` to `end`, both included; negative places count from the end.
+/// Returns the bytes in the inclusive range `start..=end`. Negative offsets count from the end.
 fn part(bytes: &[u8], start: i64, end: i64) -> &[u8] {
     if start < 0 && end < 0 && start > end {
         return b"";

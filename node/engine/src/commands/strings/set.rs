@@ -1,4 +1,4 @@
-//! `SET` with its options, and the older commands that one of them replaced.
+//! `SET`, and the older commands that its options supersede.
 
 use quoris_resp::Writer;
 
@@ -17,7 +17,7 @@ use crate::version::{NOT_YET, REDIS_8_8};
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
 pub(super) const SET: Command = Command {
-    spec: Spec::new("set", Group::String, "1.0.0", "Sets a key to a string, whatever it held.")
+    spec: Spec::new("set", Group::String, "1.0.0", "Sets the string value of a key, replacing a value of any type.")
         .args(&[
             key("key").access(KeyAccess::EXCHANGE),
             string("value"),
@@ -50,7 +50,7 @@ pub(super) const SETNX: Command = Command {
 
 /// SETEX key seconds value
 pub(super) const SETEX: Command = Command {
-    spec: Spec::new("setex", Group::String, "2.0.0", "Sets a string that expires in seconds.")
+    spec: Spec::new("setex", Group::String, "2.0.0", "Sets the string value of a key and its TTL in seconds.")
         .args(&[key("key").access(KeyAccess::OVERWRITE), integer("seconds"), string("value")])
         .flags(Flags::DENYOOM),
     run: Run::Write(setex),
@@ -62,7 +62,7 @@ pub(super) const PSETEX: Command = Command {
         "psetex",
         Group::String,
         "2.6.0",
-        "Sets a string that expires in milliseconds.",
+        "Sets the string value of a key and its TTL in milliseconds.",
     )
     .args(&[key("key").access(KeyAccess::OVERWRITE), integer("milliseconds"), string("value")])
     .flags(Flags::DENYOOM),
@@ -71,7 +71,7 @@ pub(super) const PSETEX: Command = Command {
 
 /// GETSET key value
 pub(super) const GETSET: Command = Command {
-    spec: Spec::new("getset", Group::String, "1.0.0", "Sets a string and returns the one before.")
+    spec: Spec::new("getset", Group::String, "1.0.0", "Sets the string value of a key and returns the previous value.")
         .args(&[key("key").access(KeyAccess::EXCHANGE), string("value")])
         .flags(Flags::DENYOOM.or(Flags::FAST)),
     run: Run::Write(getset),
@@ -90,17 +90,17 @@ enum Lifetime<'a> {
 pub(super) struct Options<'a> {
     /// Whether the key has to exist (`XX`) or must not (`NX`).
     pub exists: Option<bool>,
-    /// `IFEQ` and its like. Either of `NX` and `XX` may stand behind it.
+    /// `IFEQ`, `IFNE`, `IFDEQ` or `IFDNE`. It may be followed by `NX` or `XX`.
     pub comparison: Option<Comparison<'a>>,
     lifetime: Lifetime<'a>,
-    /// Whether it returns what was there.
+    /// `GET`: reply with the previous value.
     pub get: bool,
-    /// Whether something stands behind a comparison that older replicas do not take there.
+    /// Whether a comparison is followed by another condition, which older engine versions reject.
     combines: bool,
 }
 
 impl<'a> Options<'a> {
-    /// Reads the options from word `at` on.
+    /// Parses the options, starting at index `at`.
     ///
     /// # Errors
     /// `ERR syntax error`.
@@ -143,7 +143,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Whether a key is as the request wants it.
+    /// Returns whether the key satisfies all conditions.
     fn hold(&self, cx: &WriteCx<'_>, key: &Key<'_>) -> Result<bool> {
         if self.exists.is_some_and(|wanted| cx.entry(key).is_some() != wanted) {
             return Ok(false);
@@ -151,10 +151,11 @@ impl<'a> Options<'a> {
         self.comparison.map_or(Ok(true), |comparison| comparison.holds(cx.string(key)?))
     }
 
-    /// What becomes of the lifetime of a key that a command called `name` sets.
+    /// Returns the TTL change that the options request. `name` is the command name for the error
+    /// text.
     ///
     /// # Errors
-    /// That a time is not an integer, or not positive.
+    /// Fails if the time is not a positive integer or overflows.
     pub fn expiry(&self, now_ms: u64, name: &str) -> Result<Expiry> {
         Ok(match self.lifetime {
             Lifetime::Forever => Expiry::Clear,
@@ -238,7 +239,7 @@ fn write_old(cx: &WriteCx<'_>, key: &Key<'_>, reply: &mut Writer<'_>) -> Result 
     Ok(())
 }
 
-/// Stores a string and announces it.
+/// Stores a string and publishes the keyspace events.
 #[inline]
 pub(super) fn store(cx: &mut WriteCx<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     cx.put_string(key, bytes, expiry);

@@ -1,4 +1,4 @@
-//! Reading streams.
+//! Decodes RDB streams.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -10,10 +10,10 @@ use crate::rdb::{RdbError, kind, listpack};
 use crate::types::Element;
 use crate::types::stream::{Group, Node, Producers, Stream, StreamId, listpack_elements};
 
-const BAD_NODE: RdbError = RdbError::Corrupt("node of a stream");
+const BAD_NODE: RdbError = RdbError::Corrupt("stream node");
 const BAD_GROUP: RdbError = RdbError::Corrupt("consumer group");
 
-/// Reads a stream of one of the versions.
+/// Reads a stream. `version` is its type byte.
 pub(in crate::rdb) fn load(version: u8, input: &mut Input<'_>) -> Result<Stream, RdbError> {
     let mut stream = Stream::default();
     (0..input.count()?).try_for_each(|_| load_next_node(&mut stream, input))?;
@@ -62,12 +62,12 @@ pub(super) fn load_next_node(stream: &mut Stream, input: &mut Input<'_>) -> Resu
     if stream.push_node(master, load_node(master, &elements)?) { Ok(()) } else { Err(BAD_NODE) }
 }
 
-/// Reads the record behind a stream that says when its consumers were active.
+/// Reads the auxiliary field that follows a stream and holds its consumers' active times.
 fn load_active_times<'g>(
     input: &mut Input<'_>,
     groups: impl Iterator<Item = &'g mut Group>,
 ) -> Result<(), RdbError> {
-    const BAD: RdbError = RdbError::Corrupt("times of consumers");
+    const BAD: RdbError = RdbError::Corrupt("consumer active times");
     if input.byte()? != AUXILIARY || *input.string()? != *ACTIVE_TIMES {
         return Err(BAD);
     }
@@ -77,16 +77,16 @@ fn load_active_times<'g>(
     for group in groups {
         let names: Vec<Vec<u8>> = group.consumers().map(|one| one.name().to_vec()).collect();
         for name in names {
-            let consumer = group.consumer_mut(&name).expect("it was just listed");
+            let consumer = group.consumer_mut(&name).expect("the consumer was just listed");
             consumer.active_at_ms = times.next().ok_or(BAD)?;
         }
     }
     if times.next().is_none() && rest.is_empty() { Ok(()) } else { Err(BAD) }
 }
 
-/// Reads what is remembered of producers in order to drop entries that come twice.
+/// Reads the deduplication state of idempotent producers.
 pub(super) fn load_producers(input: &mut Input<'_>, stream: &mut Stream) -> Result<(), RdbError> {
-    const BAD_PRODUCERS: RdbError = RdbError::Corrupt("producers of a stream");
+    const BAD_PRODUCERS: RdbError = RdbError::Corrupt("stream producers");
     let (duration_s, names_max) = (input.length()?, input.length()?);
     if !(1..=86_400).contains(&duration_s) || !(1..=10_000).contains(&names_max) {
         return Err(BAD_PRODUCERS);
@@ -108,7 +108,7 @@ pub(super) fn load_producers(input: &mut Input<'_>, stream: &mut Stream) -> Resu
     Ok(())
 }
 
-/// Reads the counter of a group. It wraps around, so other negative values than -1 occur.
+/// Reads a group's `entries_read`. It can wrap around, so negative values other than -1 are valid.
 pub(super) fn load_entries_read(input: &mut Input<'_>) -> Result<Option<i64>, RdbError> {
     Ok(Some(input.length()? as i64).filter(|read| *read != -1))
 }
@@ -117,7 +117,7 @@ pub(super) fn load_id(input: &mut Input<'_>) -> Result<StreamId, RdbError> {
     Ok(StreamId { ms: input.length()?, seq: input.length()? })
 }
 
-/// The elements of a listpack that are still to be read.
+/// A cursor over the decoded elements of a node's listpack.
 struct Words<'a, 'e> {
     rest: &'e [Element<'a>],
 }
@@ -130,7 +130,7 @@ impl<'a, 'e> Words<'a, 'e> {
         }
     }
 
-    /// A number of elements, of which there are not more than are left.
+    /// Reads a count, which must not exceed the number of remaining elements.
     fn count(&mut self) -> Result<usize, RdbError> {
         let count = usize::try_from(self.integer()?).map_err(|_| BAD_NODE)?;
         if count <= self.rest.len() { Ok(count) } else { Err(BAD_NODE) }
@@ -227,7 +227,7 @@ fn load_group(version: u8, input: &mut Input<'_>, stream: &Stream) -> Result<Gro
     if pending.is_empty() { Ok(group) } else { Err(BAD_GROUP) }
 }
 
-/// Reads a consumer, and gives it the pending entries that it owns.
+/// Reads a consumer and assigns its pending entries to it.
 fn load_consumer(
     version: u8,
     input: &mut Input<'_>,
@@ -236,7 +236,7 @@ fn load_consumer(
 ) -> Result<(), RdbError> {
     let name: Vec<u8> = input.string()?.into_owned();
     let seen_at_ms = i64::from_le_bytes(input.array()?);
-    // What has no time of its own was active when it was seen.
+    // Older formats have no active time, so use the seen time.
     let active_at_ms = match version {
         kind::STREAM_OF_5 | kind::STREAM_OF_7_0 => seen_at_ms,
         _ => i64::from_le_bytes(input.array()?),
@@ -244,7 +244,7 @@ fn load_consumer(
     if !group.add_consumer(&name, seen_at_ms) {
         return Err(BAD_GROUP);
     }
-    group.consumer_mut(&name).expect("it was just added").active_at_ms = active_at_ms;
+    group.consumer_mut(&name).expect("the consumer was just added").active_at_ms = active_at_ms;
     for _ in 0..input.count()? {
         let id = StreamId::from_bytes(input.array()?);
         let (at_ms, deliveries) = pending.remove(&id).ok_or(BAD_GROUP)?;

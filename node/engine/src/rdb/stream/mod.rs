@@ -1,4 +1,4 @@
-//! Streams.
+//! RDB encoding of streams.
 //!
 //! ```text
 //! number of nodes, for each: id of the master as 16 bytes, big-endian, in a string │ listpack
@@ -10,29 +10,30 @@
 //!       number of pending entries, for each: 16 bytes id
 //!
 //! listpack  entries │ deleted entries │ fields of the master │ field … │ 0 │ entry …
-//! entry     flags │ ms, less the master's │ seq, less the master's │
-//!           [number of pairs] │ [field] value … │ how many elements stand before this one
+//! entry     flags │ ms delta to the master │ seq delta to the master │
+//!           [number of pairs] │ [field] value … │ number of preceding elements
 //! ```
 //!
-//! Ids are two lengths unless said otherwise, and times are milliseconds. The first id is not
-//! believed: it is that of the first entry.
+//! IDs are two lengths unless stated otherwise, and times are in milliseconds. The stored first ID
+//! is ignored and recomputed from the first entry.
 //!
-//! This is version 21, of Redis 7.2. Version 19 has no "active at"; version 15 has neither that nor
-//! what follows the last id, and no "entries read". Version 26 has behind the groups
+//! This is type 21, from Redis 7.2. Type 19 lacks "active at". Type 15 also lacks the fields after
+//! the last ID and "entries read". Type 26 adds, after the groups:
 //!
 //! ```text
 //! seconds │ entries │ number of producers, for each: name │ number of ids, for each: text │ id
-//! ids added │ ids that came twice
+//! ids added │ duplicates detected
 //! ```
 //!
-//! and version 27 behind the consumers of a group the number and the 16 bytes each of entries that
-//! a consumer has given back.
+//! Type 27 adds, after a group's consumers, the count and 16-byte IDs of entries released by
+//! `XNACK`.
 //!
-//! A snapshot holds version 19, so that Redis 7.0 can load it, unless there are producers or entries
-//! that were given back. Where consumers were not active when
-//! they were last seen, the number of groups is in the 64-bit form, and an auxiliary field follows
-//! the stream, which every reader of the format passes over: their times, eight bytes each. The
-//! payload of a dump has no place for that, and is of version 21 then.
+//! Snapshots use type 19 so that Redis 7.0 can load them, unless the stream has producers or
+//! released entries. If a consumer's active time differs from its seen time, the group count is
+//! written in the 64-bit form and an auxiliary field with the active times (eight bytes each)
+//! follows the stream. Other RDB readers ignore that field. A `DUMP` payload cannot hold it and
+//! uses type 21 in this case.
+//!
 //! Source: <https://github.com/redis/redis/blob/7.2/src/rdb.c>.
 
 mod load;
@@ -46,5 +47,5 @@ pub(super) use load::load;
 pub(super) use parts::{PartPlace, load_part, save_part};
 pub(super) use save::{has_active_times, save, save_node, save_rest, type_of};
 
-/// The name of the auxiliary field behind a stream.
+/// Name of the auxiliary field that holds consumers' active times.
 const ACTIVE_TIMES: &[u8] = b"quoris-active-times";

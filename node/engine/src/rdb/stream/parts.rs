@@ -1,16 +1,16 @@
-//! A big stream in parts.
+//! The chunked encoding of a large stream.
 //!
 //! ```text
 //! 0 │ number of nodes, and the nodes as in a file
 //! 1 │ last id │ greatest deleted id │ entries ever added
 //!   │ number of groups, for each: name │ last id │ entries read
 //!   │    number of consumers, for each: name │ i64 seen at │ i64 active at
-//!   │ producers, as in version 26
+//!   │ producers, as in type 26
 //! 2 │ group │ consumer │ number of its pending entries, for each: 16 bytes id │ i64 at │ deliveries
-//! 3 │ group │ number of entries that were given back, for each: 16 bytes id │ deliveries
+//! 3 │ group │ number of released entries, for each: 16 bytes id │ deliveries
 //! ```
 //!
-//! There are any number of parts 0, then part 1, then any number of the others.
+//! Any number of chunks of kind 0 come first, then one of kind 1, then any number of the others.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -28,27 +28,26 @@ const REST: u8 = 1;
 const PENDING: u8 = 2;
 const RELEASED: u8 = 3;
 
-/// Pending entries in one part.
+/// Maximum number of pending entries per chunk.
 const PENDING_MAX: usize = 256;
 
-const BAD_PART: RdbError = RdbError::Corrupt("part of a stream");
+const BAD_PART: RdbError = RdbError::Corrupt("stream chunk");
 
-/// Where the next part of a stream begins.
+/// Where the next chunk of a stream starts.
 #[derive(Clone, Debug, Default)]
 pub(in crate::rdb) enum PartPlace {
-    /// At the beginning.
     #[default]
     Start,
-    /// Behind the node with this id.
+    /// After the node with this ID.
     Nodes(StreamId),
-    /// With the groups from this one on, and its consumers from this one on, behind an entry.
+    /// At the pending entries of this group and consumer, after this ID.
     Pending(Box<[u8]>, Box<[u8]>, Option<StreamId>),
-    /// With what was given back in the groups behind this one.
+    /// At the released entries of the groups after this one.
     Released(Option<Box<[u8]>>),
 }
 
-/// Appends the next part, of about so many bytes, and returns how many elements are in it. Behind the
-/// last one the place is the beginning again.
+/// Appends the next chunk of about `bytes` and returns its element count. After the last chunk,
+/// `cursor` is reset to `Start`.
 pub(in crate::rdb) fn save_part(
     stream: &Stream,
     place: &mut PartPlace,
@@ -112,7 +111,7 @@ fn save_rest(stream: &Stream, out: &mut Output<'_>) {
     save_producers(stream.producers().unwrap_or(&Producers::default()), out);
 }
 
-/// The next pending entries of one consumer.
+/// Appends the next pending entries of one consumer.
 fn save_pending(
     stream: &Stream,
     (first_group, first_consumer, last): (&[u8], &[u8], Option<StreamId>),
@@ -143,13 +142,13 @@ fn save_pending(
     save_released(stream, None, out)
 }
 
-/// What was given back in one group; that is seldom much.
+/// Appends all released entries of one group. There are rarely many.
 fn save_released(stream: &Stream, last: Option<&[u8]>, out: &mut Output<'_>) -> (usize, PartPlace) {
     let mut behind = stream.groups().skip_while(|(name, _)| last.is_some_and(|last| *name <= last));
     let found = behind.find(|(_, group)| group.released().len() > 0);
     out.bytes.push(RELEASED);
     let Some((name, group)) = found else {
-        // A part has to end it, and says nothing.
+        // An empty chunk ends the stream.
         out.plain(b"");
         out.length(0);
         return (0, PartPlace::Start);
@@ -163,7 +162,7 @@ fn save_released(stream: &Stream, last: Option<&[u8]>, out: &mut Output<'_>) -> 
     (group.released().len(), PartPlace::Released(Some(name.into())))
 }
 
-/// Reads a part, and adds what is in it to a stream.
+/// Reads a chunk into `stream`.
 pub(in crate::rdb) fn load_part(
     stream: &mut Stream,
     input: &mut Input<'_>,

@@ -1,4 +1,4 @@
-//! Writing streams.
+//! Encodes RDB streams.
 
 use alloc::vec::Vec;
 
@@ -12,8 +12,8 @@ use crate::types::stream::{
     Consumer, Group, Node, Pending, Producers, Stream, StreamId, listpack_elements,
 };
 
-/// The type byte of a stream: the earliest version that can tell all of it, if what follows is told
-/// behind it.
+/// Returns the oldest type that can represent the stream, given that active times can follow in an
+/// auxiliary field.
 pub(in crate::rdb) fn type_of(stream: &Stream) -> u8 {
     if stream.groups().any(|(_, group)| group.released().len() > 0) {
         kind::STREAM_OF_8_8
@@ -24,13 +24,13 @@ pub(in crate::rdb) fn type_of(stream: &Stream) -> u8 {
     }
 }
 
-/// Whether there are consumers who were last active at another time than they were seen.
+/// Returns whether any consumer's active time differs from its seen time.
 pub(in crate::rdb) fn has_active_times(stream: &Stream) -> bool {
     let idle = |consumer: &Consumer| consumer.active_at_ms != consumer.seen_at_ms;
     stream.groups().any(|(_, group)| group.consumers().any(idle))
 }
 
-/// Appends a stream in a version, which is at least that of its type byte.
+/// Appends a stream with type byte `version`.
 pub(in crate::rdb) fn save(stream: &Stream, version: u8, out: &mut Output<'_>) {
     out.length(stream.node_count() as u64);
     stream.nodes().for_each(|(master, node)| save_node(master, node, out));
@@ -44,11 +44,11 @@ pub(in crate::rdb) fn save_node(master: StreamId, node: &Node, out: &mut Output<
         let start = bytes.len();
         pack(master, node, bytes);
         let len = (bytes.len() - start) as u64;
-        debug_assert_eq!(len, node.listpack_bytes(), "sizes are counted along");
+        debug_assert_eq!(len, node.listpack_bytes(), "the tracked listpack size must be exact");
     });
 }
 
-/// Appends what follows the nodes.
+/// Appends everything after the nodes: IDs, counters, groups and producers.
 pub(in crate::rdb) fn save_rest(stream: &Stream, version: u8, out: &mut Output<'_>) {
     out.length(stream.len());
     for id in [stream.last_id(), stream.first_id(), stream.max_deleted_id()] {
@@ -134,7 +134,7 @@ fn pack(master: StreamId, node: &Node, out: &mut Vec<u8>) {
 fn save_group(group: &Group, version: u8, out: &mut Output<'_>) {
     save_id(group.last_id, out);
     out.length(group.entries_read.unwrap_or(-1) as u64);
-    // Those that nobody holds are a matter of the last version.
+    // Only the newest format can hold pending entries without an owner.
     let tells_all = version == kind::STREAM_OF_8_8 || group.released().len() == 0;
     let is_told = |pending: &Pending| tells_all || group.owner(pending).is_some();
     out.length(group.pending().values().filter(|pending| is_told(pending)).count() as u64);

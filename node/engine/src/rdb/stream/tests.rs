@@ -1,4 +1,4 @@
-//! Streams there and back, streams of a real server, and bytes that are no streams.
+//! Stream round trips, payloads from a real server, and malformed input.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -27,7 +27,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Entries in words, a line each.
+/// Formats the entries, one per line.
 fn entries(stream: &Stream) -> Vec<String> {
     let show = |(field, value): (Element<'_>, Element<'_>)| {
         format!(" {}={}", field.with_bytes(text), value.with_bytes(text))
@@ -83,13 +83,13 @@ fn a_stream_of_a_real_server_is_read() {
     assert_eq!((group.entries_read, stream.lag_of(group)), (Some(3), Some(1)));
     let other = stream.group(b"h").expect("the second group");
     assert_eq!((other.entries_read, stream.lag_of(other)), (None, Some(0)));
-    // Node by node, it is what Redis has: only the end differs, by the time that 7.0 lacks.
+    // The nodes match Redis's. Only the tail differs, by the active time that 7.0 lacks.
     let again = bytes_of(&stream);
     let back = load(kind::STREAM, &mut Input::new(&again)).expect("our own bytes");
     assert_eq!(bytes_of(&back), again);
 }
 
-/// Version 27 as Redis 8.8 writes it: one entry was given back, and a producer is remembered.
+/// Type 27 as Redis 8.8 writes it, with one released entry and one producer.
 #[test]
 fn a_stream_of_a_later_version_is_read() {
     let mut stream = Stream::default();
@@ -199,14 +199,14 @@ fn streams() -> impl Strategy<Value = Stream> {
     })
 }
 
-/// Everything that can be asked of a stream, so that what was let in is really usable.
+/// Exercises a loaded stream to check that it is internally consistent.
 fn use_it(mut stream: Stream) {
     let _ = (entries(&stream), stream.last_entry_id());
     assert_eq!(stream.range(StreamId::MIN, StreamId::MAX).count() as u64, stream.len());
     let ids: Vec<_> = stream.range_backwards(StreamId::MIN, StreamId::MAX).map(|e| e.id).collect();
     for (_, group) in stream.groups() {
         let owned = |(id, p)| group.owner(p).is_none_or(|owner| owner.pending().contains(id));
-        assert!(group.pending().iter().all(owned), "both sides know what is pending");
+        assert!(group.pending().iter().all(owned), "group and consumer pending lists agree");
         let _ = stream.lag_of(group);
     }
     for id in ids {
@@ -274,7 +274,7 @@ fn contradictions_are_refused() {
     let behind = listpack + usize::from(good[listpack - 1]);
     let mut refused = 0;
     for (what, at, byte) in [
-        ("a master whose entries are behind the last id", 9, 9),
+        ("a master ID greater than the last ID", 9, 9),
         ("more entries than there are", listpack + 6, 4),
         ("a deleted entry that is not there", listpack + 8, 1),
         ("no fields", listpack + 10, 0),
@@ -292,7 +292,7 @@ fn contradictions_are_refused() {
         assert!(loaded.is_err(), "{what}");
         refused += usize::from(matches!(loaded, Err(RdbError::Corrupt(_))));
     }
-    assert!(refused >= 6, "most contradict the format, {refused} did");
+    assert!(refused >= 6, "only {refused} cases were reported as corrupt");
     let whole: Box<[u8]> = good.into();
     for len in 0..whole.len() {
         let cut = load(kind::STREAM, &mut Input::new(&whole[..len]));

@@ -1,37 +1,37 @@
-//! Where to look for the places near another one.
+//! Computes the score ranges that a geo search must scan.
 //!
-//! A shape is covered by the cell that its centre is in and by its neighbours, at a size of cells at
-//! which those reach far enough. In each cell the places have neighbouring scores, so nine ranges of
-//! a sorted set are all that has to be looked at. The order of the cells is Redis's: it shows when a
-//! client asks for results in no particular order, or for any few of them.
+//! A shape is covered by the cell that contains its center and the eight neighbors, at a cell size
+//! large enough to enclose it. The points in a cell have contiguous scores, so at most nine ranges
+//! of the sorted set are scanned. Cells are visited in the same order as in Redis, which is visible
+//! in unsorted results and with `ANY`.
 
 use alloc::vec::Vec;
 
 use super::distance::{EARTH_RADIUS_M, degrees, distance_m, north_south_m, radians};
 use super::{Area, Cell, LATITUDE_MAX, Point, STEPS};
 
-/// Half the circumference of the map, in metres.
+/// Half the circumference of the map, in meters.
 const HALF_AROUND_M: f64 = 20_037_726.37;
 
-/// What is searched around a centre.
+/// The search area around a center.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
     /// Everything up to a distance.
     Circle {
-        /// In metres.
+        /// In meters.
         radius_m: f64,
     },
     /// Everything between two meridians and two parallels.
     Rectangle {
-        /// From west to east, in metres, measured at the latitude of the place looked at.
+        /// From west to east, in meters, measured at the latitude of the candidate point.
         width_m: f64,
-        /// From south to north, in metres.
+        /// From south to north, in meters.
         height_m: f64,
     },
 }
 
 impl Shape {
-    /// The distance of a place from the centre in metres, if it is in the shape.
+    /// Returns a point's distance from the center in meters, if it is inside the shape.
     pub fn distance_within_m(&self, centre: Point, place: Point) -> Option<f64> {
         match *self {
             Shape::Circle { radius_m } => {
@@ -46,7 +46,7 @@ impl Shape {
         }
     }
 
-    /// How far it reaches from its centre, in metres.
+    /// Returns the greatest distance from the center to the edge, in meters.
     fn reach_m(&self) -> f64 {
         match *self {
             Shape::Circle { radius_m } => radius_m,
@@ -57,7 +57,7 @@ impl Shape {
         }
     }
 
-    /// The meridians and parallels between which it is.
+    /// Returns the bounding box.
     fn bounds(&self, centre: Point) -> Area {
         let (width_m, height_m) = match *self {
             Shape::Circle { radius_m } => (radius_m, radius_m),
@@ -77,18 +77,17 @@ impl Shape {
     }
 }
 
-/// The scores of the places in a cell.
+/// The half-open score range of one cell.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
-    /// The first.
+    /// Inclusive.
     pub from: f64,
-    /// The first behind them.
+    /// Exclusive.
     pub to: f64,
     pub(super) area: Area,
 }
 
-/// Spans of scores in which all places are that are in a shape around `centre`. No two of them
-/// overlap.
+/// Returns disjoint score ranges that contain all points of a shape around `center`.
 pub fn cover(shape: &Shape, centre: Point) -> Vec<Span> {
     let bounds = shape.bounds(centre);
     let mut steps = steps_for(shape.reach_m(), centre.latitude);
@@ -97,8 +96,8 @@ pub fn cover(shape: &Shape, centre: Point) -> Vec<Span> {
     }
     let cell = Cell::around(centre, steps, LATITUDE_MAX);
     let area = cell.area();
-    // Neighbours beyond an edge that the shape does not reach. Cells of a quarter of the map are
-    // neighbours on both sides.
+    // Skip neighbors beyond an edge that the shape does not reach. With one step, a cell is a
+    // quarter of the map and has the same neighbor on both sides, so nothing is skipped.
     let needless = |east: i8, north: i8| {
         steps >= 2
             && (north < 0 && area.south < bounds.south
@@ -117,11 +116,11 @@ pub fn cover(shape: &Shape, centre: Point) -> Vec<Span> {
     spans
 }
 
-/// The cell itself, and its neighbours by how far they are to the east and to the north.
+/// The (east, north) offsets of the cell and its neighbors, in visiting order.
 const ORDER: [(i8, i8); 9] =
     [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
-/// How often the map should be halved for cells that are not much larger than a shape.
+/// Returns the number of steps that makes cells only slightly larger than the shape.
 fn steps_for(reach_m: f64, latitude: f64) -> u32 {
     if reach_m == 0.0 {
         return STEPS;
@@ -141,7 +140,7 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
     (halvings - 2 - narrow).clamp(1, STEPS as i32).cast_unsigned()
 }
 
-/// Whether a cell and its neighbours end before the bounds do.
+/// Returns whether a cell and its neighbors fail to cover `bounds`.
 fn falls_short(cell: Cell, bounds: &Area) -> bool {
     cell.beside(0, 1).area().north < bounds.north
         || cell.beside(0, -1).area().south > bounds.south

@@ -1,11 +1,12 @@
-//! Places as numbers: the geohash that Redis keeps as the score of a sorted set's member.
+//! Geohashes, which Redis stores as the scores of sorted set members.
 //!
-//! A geohash halves the map again and again, by longitude and latitude in turn, and writes down a
-//! bit for each half. After 26 steps that makes 52 bits, which a double holds exactly, and places
-//! that are near each other share their first bits. The map ends at 85.05112878 degrees north and
-//! south, as Mercator's does when it is square.
+//! A geohash repeatedly halves the map, alternating between longitude and latitude, and records one
+//! bit per split. 26 steps yield 52 bits, which a double holds exactly. Nearby points share a
+//! prefix. The map ends at 85.05112878 degrees north and south, like the square Web Mercator
+//! projection.
 //!
-//! All arithmetic is in the order in which Redis does it: the digits that clients see depend on it.
+//! Floating-point operations are done in the same order as in Redis, because the digits that
+//! clients see depend on it.
 
 mod cover;
 mod distance;
@@ -20,12 +21,12 @@ pub const LONGITUDE_MAX: f64 = 180.0;
 /// The greatest latitude, in degrees.
 pub const LATITUDE_MAX: f64 = 85.051_128_78;
 
-/// How often the map is halved each way for a score.
+/// Number of splits per axis in a score.
 const STEPS: u32 = 26;
-/// The greatest latitude of the geohashes that the rest of the world uses, in degrees.
+/// The greatest latitude of standard geohashes, in degrees.
 const LATITUDE_MAX_STANDARD: f64 = 90.0;
 
-/// A place, in degrees.
+/// A position, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {
     /// Positive in the east.
@@ -35,17 +36,17 @@ pub struct Point {
 }
 
 impl Point {
-    /// Whether it is on the map.
+    /// Returns whether the coordinates are within the map.
     pub fn is_valid(self) -> bool {
         self.longitude.abs() <= LONGITUDE_MAX && self.latitude.abs() <= LATITUDE_MAX
     }
 
-    /// The score of a place on the map.
+    /// Returns the geohash score of a valid point.
     pub fn score(self) -> f64 {
         Cell::around(self, STEPS, LATITUDE_MAX).bits as f64
     }
 
-    /// The middle of the cell that a score stands for. Any score stands for one.
+    /// Returns the center of the cell that a score encodes. Every score decodes to a valid point.
     pub fn of_score(score: f64) -> Point {
         // Negative scores wrap around as they do in Redis on the usual processors.
         let bits = if score < 0.0 { (score as i64).cast_unsigned() } else { score as u64 };
@@ -89,8 +90,8 @@ const LONGITUDE_BITS: u64 = 0xaaaa_aaaa_aaaa_aaaa;
 const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
 
 impl Cell {
-    /// The cell that a place is in. A place on the eastern or northern edge of the map is in a cell
-    /// beyond it.
+    /// Returns the cell that contains a point. A point on the eastern or northern edge of the map
+    /// falls in a cell beyond it.
     fn around(point: Point, steps: u32, latitude_max: f64) -> Cell {
         let cells = (1_u64 << steps) as f64;
         let share = |degrees: f64, max: f64| (degrees - -max) / (max - -max) * cells;
@@ -111,21 +112,21 @@ impl Cell {
         }
     }
 
-    /// The scores from the first to before the second are those of places in the cell.
+    /// Returns the half-open score range of the points in the cell.
     fn scores(self) -> (f64, f64) {
         let shift = 2 * (STEPS - self.steps);
         ((self.bits << shift) as f64, ((self.bits + 1) << shift) as f64)
     }
 
-    /// The cell beside this one, so many to the east and to the north: -1, 0 or 1. The map has no
-    /// edges here.
+    /// Returns the neighboring cell at the given offsets (-1, 0 or 1). Wraps around at the edges of
+    /// the map.
     fn beside(self, east: i8, north: i8) -> Cell {
         let moved = step(self.bits, LONGITUDE_BITS, self.steps, east);
         Cell { bits: step(moved, LATITUDE_BITS, self.steps, north), ..self }
     }
 }
 
-/// Adds -1, 0 or 1 to the number that stands in the bits of `mask`.
+/// Adds -1, 0 or 1 to the interleaved number in the bits of `mask`.
 fn step(bits: u64, mask: u64, steps: u32, by: i8) -> u64 {
     let all = u64::MAX >> (64 - 2 * steps);
     // With the bits between set, a carry passes through; with them clear, a borrow does.
@@ -139,7 +140,7 @@ fn step(bits: u64, mask: u64, steps: u32, by: i8) -> u64 {
     moved & mask & all | bits & !mask
 }
 
-/// Moves the bits of a number to the even places.
+/// Spreads the bits of a number to the even bit positions.
 fn spread(number: u32) -> u64 {
     let mut bits = u64::from(number);
     bits = (bits | bits << 16) & 0x0000_ffff_0000_ffff;
@@ -149,7 +150,7 @@ fn spread(number: u32) -> u64 {
     (bits | bits << 1) & LATITUDE_BITS
 }
 
-/// Collects the bits in the even places.
+/// The inverse of `spread`.
 fn gather(bits: u64) -> u32 {
     let mut bits = bits & LATITUDE_BITS;
     bits = (bits | bits >> 1) & 0x3333_3333_3333_3333;

@@ -1,21 +1,21 @@
-//! Telling most places that are too far away without trigonometry.
+//! A bounding box that rejects most distant points without trigonometry.
 
 use super::cover::Span;
 use super::distance::{EARTH_RADIUS_M, degrees, radians};
 use super::{Area, Point};
 
-/// By how much the sides are moved outwards, relatively and in radians: much more than rounding can
-/// do to a distance, and less than a millimetre on the ground for a search in a city.
+/// Relative and absolute padding of the box. It is far larger than any rounding error, and under a
+/// millimeter for a city-sized search.
 const SLACK: f64 = 1e-9;
 const SLACK_RADIANS: f64 = 1e-12;
 
 /// A box of meridians and parallels around a circle.
 ///
-/// Invariant: what it excludes, [`super::distance_m`] finds to be farther than the radius.
+/// Invariant: for every point it excludes, [`super::distance_m`] exceeds the radius.
 #[derive(Clone, Copy, Debug)]
 pub struct Reach {
     centre: Point,
-    /// How far its sides are from the centre, in degrees.
+    /// Half-width and half-height, in degrees.
     longitude: f64,
     latitude: f64,
 }
@@ -26,7 +26,7 @@ impl Reach {
         Reach { centre, longitude: f64::INFINITY, latitude: f64::INFINITY }
     }
 
-    /// Excludes places that are farther from the centre than `radius_m` metres.
+    /// Creates the box around a circle of `radius_m` meters.
     pub fn of(centre: Point, radius_m: f64) -> Reach {
         const QUARTER: f64 = core::f64::consts::FRAC_PI_2;
         let angle = radius_m / EARTH_RADIUS_M * (1.0 + SLACK) + SLACK_RADIANS;
@@ -45,14 +45,13 @@ impl Reach {
         Reach { centre, longitude, latitude: degrees(angle) }
     }
 
-    /// Whether a place is outside.
     #[inline]
     pub fn excludes(&self, place: Point) -> bool {
         (place.latitude - self.centre.latitude).abs() > self.latitude
             || around(place.longitude - self.centre.longitude) > self.longitude
     }
 
-    /// Whether all places of a span are outside.
+    /// Returns whether the whole cell of a span is outside the box.
     pub fn excludes_all(&self, span: &Span) -> bool {
         let Area { west, east, south, north } = span.area;
         let Point { longitude, latitude } = self.centre;
@@ -65,7 +64,7 @@ impl Reach {
     }
 }
 
-/// A difference of longitudes, the shorter way round.
+/// Reduces a longitude difference to the shorter way around the globe.
 #[inline]
 fn around(difference: f64) -> f64 {
     let difference = difference.abs();

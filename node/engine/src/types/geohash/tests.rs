@@ -1,4 +1,4 @@
-//! Cells, scores and coverings against what they are defined by.
+//! Property tests of cells, scores and coverings against their definitions.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -41,7 +41,7 @@ fn inside(point: Point) -> bool {
 proptest! {
     #[test]
     fn a_cell_is_found_by_halving(point in points().prop_filter("on an edge", |p| inside(*p))) {
-        // A place on the line between two cells may be rounded to either side.
+        // A point on the border of two cells may round to either side.
         let bits = Cell::around(point, STEPS, LATITUDE_MAX).bits;
         let expected = bits_by_halving(point, STEPS);
         let apart = |bits: u64| (gather(bits), gather(bits >> 1));
@@ -75,7 +75,7 @@ proptest! {
         prop_assert_eq!(cell.beside(x, y).beside(-x, -y), cell);
     }
 
-    /// Away from the poles and the date line, where cells lie as the formulas take them to.
+    /// Avoids the poles and the date line, where the formulas' assumptions about cells do not hold.
     #[test]
     fn a_covering_holds_what_is_within_reach(
         longitude in -100.0_f64..100.0, latitude in -60.0_f64..60.0,
@@ -107,7 +107,7 @@ proptest! {
         centre in points(), place in points(), near in 0.0_f64..1.0, exponent in -1.0_f64..7.5,
     ) {
         let radius_m = libm::pow(10.0, exponent);
-        // Half of the places about as far away as the radius.
+        // Put half of the points at about the distance of the radius.
         let degrees = |radius_m: f64| radius_m / 111_195.0;
         let beside = Point {
             longitude: (centre.longitude + (place.longitude / 90.0) * degrees(radius_m)).clamp(-180.0, 180.0),
@@ -117,7 +117,7 @@ proptest! {
         let reach = Reach::of(centre, radius_m);
         let distance_m = distance_m(centre, place);
         prop_assert!(!reach.excludes(place) || distance_m > radius_m, "{} m", distance_m);
-        // Exactly as far as the place is.
+        // A radius that is exactly the point's distance.
         prop_assert!(!Reach::of(centre, distance_m).excludes(place), "{} m", distance_m);
         let spans = cover(&Shape::Circle { radius_m }, centre);
         let score = place.score();

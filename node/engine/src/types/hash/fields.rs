@@ -1,4 +1,4 @@
-//! What of a hash can be seen at some time, and everything that is in it.
+//! Views of a hash: the unexpired fields at a given time, and all stored fields.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -8,14 +8,12 @@ use super::{Form, Hash};
 use crate::types::packed::{Element, Encoded, PackedIter};
 use crate::types::table::Table;
 
-/// A field with its value and its deadline, in milliseconds since the Unix epoch.
+/// A hash field with its value and expiration time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Record<'a> {
-    /// The field.
     pub field: Element<'a>,
-    /// Its value.
     pub value: Element<'a>,
-    /// When it expires.
+    /// Expiration time in milliseconds since the Unix epoch.
     pub deadline_ms: Option<u64>,
 }
 
@@ -37,12 +35,10 @@ impl<'a> Fields<'a> {
         Fields { hash, now_ms }
     }
 
-    /// The hash itself.
     pub fn hash(self) -> &'a Hash {
         self.hash
     }
 
-    /// How many there are.
     #[inline]
     pub fn len(self) -> usize {
         self.hash.len() - self.expired()
@@ -61,7 +57,6 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The value of a field.
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<Element<'a>> {
         let field = Encoded::of(field);
@@ -73,7 +68,6 @@ impl<'a> Fields<'a> {
         Some(value)
     }
 
-    /// Whether there is a field.
     #[inline]
     pub fn contains(self, field: &[u8]) -> bool {
         let field = Encoded::of(field);
@@ -84,7 +78,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// When a field expires; the outer `None` if there is no such field.
+    /// Returns a field's expiration time. The outer `None` means it is missing or expired.
     pub fn deadline_ms(self, field: &[u8]) -> Option<Option<u64>> {
         match &self.hash.form {
             Form::Timed(_) => self.live(&Encoded::of(field)).map(|(_, deadline)| deadline),
@@ -97,7 +91,7 @@ impl<'a> Fields<'a> {
         timed.get(field).filter(|(_, deadline)| deadline.is_none_or(|at_ms| at_ms > self.now_ms))
     }
 
-    /// All of them with their values, in order.
+    /// Iterates over the fields and values in order.
     pub fn iter(self) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
         let mut records = self.hash.records();
         if self.expired() == 0 {
@@ -107,14 +101,14 @@ impl<'a> Fields<'a> {
         live.map(|record| (record.field, record.value))
     }
 
-    /// Those at some places of the hash's order, where expired ones leave gaps.
+    /// Iterates over a range of storage positions, skipping expired fields.
     pub fn between(self, places: Range<usize>) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
         let records = self.hash.records().between(places);
         let live = records.filter(move |record| record.is_live(self.now_ms));
         live.map(|record| (record.field, record.value))
     }
 
-    /// Those with these numbers, each below [`Fields::len`], in any order.
+    /// Returns the fields at the given indexes, each of which must be below [`Fields::len`].
     pub fn at(
         self,
         numbers: impl Iterator<Item = usize>,
@@ -138,7 +132,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Walks over everything in a hash, expired or not.
+/// Iterates over all fields of a hash, including expired ones.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     walk: Walk<'a>,
@@ -166,7 +160,7 @@ impl<'a> Records<'a> {
         Records { walk, left: hash.len() }
     }
 
-    /// The same without looking for deadlines where that takes a search.
+    /// Skips the per-field lookup of expiration times in a table.
     fn without_deadlines(mut self) -> Self {
         if let Walk::TimedTable(timed, at) = self.walk {
             self.walk = Walk::Table(&timed.table, at);
@@ -174,7 +168,7 @@ impl<'a> Records<'a> {
         self
     }
 
-    /// Those at some places only.
+    /// Restricts the iterator to a range of positions.
     pub(crate) fn between(mut self, places: Range<usize>) -> Self {
         match &mut self.walk {
             Walk::Table(_, at) | Walk::TimedTable(_, at) => *at = places.start,

@@ -1,13 +1,14 @@
-//! The hash: values by field, in insertion order.
+//! The hash type: a map from fields to values, in insertion order.
 //!
-//! A short hash with short fields and values is one buffer of packed pairs, searched from the
-//! front; a longer one is a [`Table`]. Both keep the same order: a new field comes last, a field
-//! that is overwritten stays where it is, and a removed one is replaced by the last. So the order
-//! is a function of the history alone, and a hash that is rebuilt by inserting in iteration order
-//! has it too. The form only ever changes from compact to table.
+//! A small hash with short fields and values is one buffer of packed pairs that is searched
+//! linearly. A larger one is a [`Table`]. Both keep the same order: a new field is appended, an
+//! overwritten field keeps its position, and a removed field is replaced by the last. The order
+//! therefore depends only on the history, and inserting in iteration order reproduces it. A hash
+//! never converts back from a table to the compact form.
 //!
-//! A hash of which fields expire has forms of its own ([`timed`]), so that all others pay nothing.
-//! The hash knows no time: it keeps deadlines, and whoever asks for [`Fields`] says what time it is.
+//! Hashes with field TTLs have separate representations ([`timed`]), so other hashes pay nothing
+//! for the feature. A field's *deadline* is its expiration time in milliseconds since the Unix
+//! epoch. The hash has no clock; callers pass the time to [`Hash::at`].
 
 mod deadlines;
 mod fields;
@@ -28,7 +29,7 @@ use crate::settings::Settings;
 pub(super) use deadlines::Deadlines;
 pub use fields::{Fields, Record, Records};
 
-/// When a hash stops being compact, and how its fields are hashed then.
+/// The thresholds of the compact encoding, and the hash seed for the table encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct HashLimits {
     entries_max: usize,
@@ -37,7 +38,6 @@ pub struct HashLimits {
 }
 
 impl HashLimits {
-    /// The limits that the shard's settings give, and the seed that it hashes with.
     pub fn new(settings: &Settings, hasher: &KeyHasher) -> Self {
         HashLimits {
             entries_max: settings.hash_compact_entries as usize,
@@ -67,8 +67,8 @@ impl Default for Form {
 }
 
 impl Hash {
-    /// A copy for whoever reads it in its order: it can neither be searched for fields nor changed. It
-    /// shares what it can with the original, so that it takes little time however big that is.
+    /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
+    /// size, but it supports only iteration, not lookup or modification.
     #[must_use]
     pub fn image(&self) -> Hash {
         let form = match &self.form {
@@ -79,7 +79,7 @@ impl Hash {
         Hash { form }
     }
 
-    /// How many fields it holds, expired ones included.
+    /// Returns the number of fields, including expired ones.
     #[inline]
     pub fn len(&self) -> usize {
         match &self.form {
@@ -89,30 +89,29 @@ impl Hash {
         }
     }
 
-    /// Whether it holds nothing.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What can be seen of it at a time.
+    /// Returns a view of the fields that have not expired at `now_ms`.
     #[inline]
     pub fn at(&self, now_ms: u64) -> Fields<'_> {
         Fields::new(self, now_ms)
     }
 
-    /// Everything in it, in order.
+    /// Iterates over all fields in order, including expired ones.
     pub fn records(&self) -> Records<'_> {
         Records::of(self)
     }
 
-    /// Whether fields of it can expire.
+    /// Returns whether the hash uses a representation that supports field TTLs.
     #[inline]
     pub fn is_timed(&self) -> bool {
         matches!(self.form, Form::Timed(_))
     }
 
-    /// When the first of its fields expires.
+    /// Returns the earliest expiration time of any field.
     #[inline]
     pub fn earliest_ms(&self) -> Option<u64> {
         match &self.form {
@@ -121,16 +120,15 @@ impl Hash {
         }
     }
 
-    /// Prepares for a request that sets `fields` fields, some of which may be there already: one
-    /// that alone exceeds the limit goes to a table at once.
+    /// Converts to a table up front if a request sets more fields than the compact limit.
     pub fn expect(&mut self, fields: usize, limits: &HashLimits) {
         if fields > limits.entries_max {
             self.make_table(limits);
         }
     }
 
-    /// Makes room in a new hash for the fields and values of a request, in one piece, if it will
-    /// stay compact.
+    /// Preallocates an empty compact hash for the fields and values of a request, if they all fit
+    /// the compact encoding.
     pub fn reserve<'a>(&mut self, mut texts: impl Iterator<Item = &'a [u8]>, limits: &HashLimits) {
         let Form::Compact(entries) = &mut self.form else { return };
         if entries.len() > 0 {
@@ -143,12 +141,12 @@ impl Hash {
         entries.reserve(total.unwrap_or(0));
     }
 
-    /// Sets a field, which then never expires; true if it is new.
+    /// Sets a field and clears its TTL. Returns true if the field is new.
     pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &HashLimits) -> bool {
         self.put(field, value, Expiry::Clear, limits)
     }
 
-    /// Sets a field and when it expires; true if it is new.
+    /// Sets a field and applies `expiry`. Returns true if the field is new.
     pub fn put(&mut self, field: &[u8], value: &[u8], expiry: Expiry, limits: &HashLimits) -> bool {
         if field.len().max(value.len()) > limits.value_bytes_max {
             self.make_table(limits);
@@ -191,9 +189,8 @@ impl Hash {
         true
     }
 
-    /// Adds a field behind all others, in the form that the hash has: a short one of which fields
-    /// expire expects them in the order of time. False if the field is there already, which only a
-    /// big hash notices.
+    /// Appends a field without changing the encoding, for loading. A compact hash with TTLs expects
+    /// fields in expiration order. Returns false for a duplicate, which only a table detects.
     pub fn append(
         &mut self,
         field: Element<'_>,
@@ -212,8 +209,7 @@ impl Hash {
         true
     }
 
-    /// Makes room in a hash without fields for so many of them, and for so many bytes of fields and
-    /// values.
+    /// Preallocates an empty hash for `fields` fields (table) or `bytes` bytes (compact).
     pub fn make_room(&mut self, fields: usize, bytes: usize) {
         match &mut self.form {
             Form::Compact(entries) => entries.reserve(bytes),
@@ -222,7 +218,7 @@ impl Hash {
         }
     }
 
-    /// Sets or clears the deadline of a field that is there.
+    /// Sets or clears the expiration time of an existing field.
     pub fn set_deadline(&mut self, field: &[u8], deadline_ms: Option<u64>) {
         if deadline_ms.is_some() {
             self.make_timed();
@@ -233,8 +229,8 @@ impl Hash {
         }
     }
 
-    /// Removes a field; false if there was none. In the forms without deadlines the last field takes
-    /// its place in the order.
+    /// Removes a field and returns whether it existed. Except in a compact hash with TTLs, the last
+    /// field takes its position.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         let field = Encoded::of(field);
         match &mut self.form {
@@ -256,14 +252,14 @@ impl Hash {
         true
     }
 
-    /// Removes a field if its deadline has come; true if it had.
+    /// Removes a field if it has expired, and returns whether it did.
     pub fn remove_if_expired(&mut self, field: &[u8], now_ms: u64) -> bool {
         let Form::Timed(timed) = &self.form else { return false };
         let found = timed.get(&Encoded::of(field)).and_then(|(_, deadline)| deadline);
         found.is_some_and(|at_ms| at_ms <= now_ms) && self.remove(field)
     }
 
-    /// How many fields have deadlines that have come, counted up to `most`.
+    /// Counts the expired fields, up to `limit`.
     pub fn expired_len(&self, now_ms: u64, most: usize) -> usize {
         match &self.form {
             Form::Timed(timed) => timed.expired(now_ms, most),
@@ -271,13 +267,13 @@ impl Hash {
         }
     }
 
-    /// The field whose deadline comes first, if it has come.
+    /// Returns the field with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
         let Form::Timed(timed) = &self.form else { return None };
         timed.first_expired(now_ms)
     }
 
-    /// Removes up to `most` fields whose deadlines have come, the earliest first; returns how many.
+    /// Removes up to `limit` expired fields, earliest first, and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize {
         let Form::Timed(timed) = &mut self.form else { return 0 };
         let removed = timed.remove_expired(now_ms, most);
@@ -285,7 +281,6 @@ impl Hash {
         removed
     }
 
-    /// The form it has.
     pub fn encoding(&self) -> Encoding {
         match &self.form {
             Form::Compact(_) => Encoding::Listpack,
@@ -297,13 +292,13 @@ impl Hash {
         }
     }
 
-    /// Whether it is walked at once, because it is short.
+    /// Returns whether the hash is stored in a single buffer.
     pub fn is_compact(&self) -> bool {
         self.encoding() != Encoding::Hashtable
     }
 
-    /// Gives up the compact form. A snapshot is restored with it, if the hash had grown once and
-    /// has shrunk again.
+    /// Converts to the table encoding. Also used to restore a hash that outgrew the limits and
+    /// shrank again.
     pub fn make_table(&mut self, limits: &HashLimits) {
         match &mut self.form {
             Form::Compact(entries) => {
@@ -321,7 +316,7 @@ impl Hash {
         }
     }
 
-    /// Gets ready to hold deadlines, as a snapshot of a short hash that once held some says.
+    /// Converts to a representation that supports field TTLs.
     pub fn make_timed(&mut self) {
         self.form = match core::mem::take(&mut self.form) {
             Form::Compact(entries) => Form::Timed(Box::new(Timed::of_compact(&entries))),
@@ -330,8 +325,8 @@ impl Hash {
         };
     }
 
-    /// Becomes an ordinary table when the last deadline of a big hash is gone. A short hash stays
-    /// what it is, as in Redis.
+    /// Reverts to a plain table once a large hash has no TTLs left. A compact hash keeps its
+    /// encoding, as in Redis.
     fn drop_deadlines(&mut self) {
         if !matches!(&self.form, Form::Timed(timed) if timed.is_plain_table()) {
             return;
@@ -342,7 +337,7 @@ impl Hash {
         };
     }
 
-    /// How many bytes of memory it takes, about.
+    /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.form {
             Form::Compact(entries) => entries.heap_bytes(),
@@ -352,7 +347,7 @@ impl Hash {
         size_of::<Hash>() + heap
     }
 
-    /// Asks for the memory behind the form, which is in the cache already.
+    /// Prefetches the data that `self` points to. `self` should already be cached.
     #[inline]
     pub fn prefetch(&self) {
         match &self.form {
@@ -362,8 +357,7 @@ impl Hash {
         }
     }
 
-    /// Begins to fetch what a search for this field will need; what [`Hash::prefetch`] asked for is
-    /// in the cache already.
+    /// Starts prefetching a lookup of `field`. Call it after [`Hash::prefetch`] has taken effect.
     #[inline]
     pub(crate) fn begin_search(&self, field: &[u8]) -> Option<Search<'_>> {
         match &self.form {
@@ -372,7 +366,7 @@ impl Hash {
         }
     }
 
-    /// How many allocations it consists of, about.
+    /// Estimates the number of allocations.
     pub fn pieces(&self) -> usize {
         match &self.form {
             Form::Compact(_) => 1,

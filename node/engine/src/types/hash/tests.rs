@@ -1,4 +1,4 @@
-//! The hash against a vector of pairs.
+//! Model tests of the hash against a vector of pairs.
 
 use alloc::vec::Vec;
 
@@ -18,7 +18,7 @@ enum Step {
     RemoveAt(usize),
 }
 
-/// Few different fields, so that they are met again: integers and short texts.
+/// Draws from a small set of integers and short strings, so that fields repeat.
 fn field() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         (-20i64..200).prop_map(|n| alloc::format!("{n}").into_bytes()),
@@ -109,7 +109,7 @@ proptest! {
     }
 }
 
-/// Enough fields for the index of the table to be divided, and to be put together again.
+/// Uses enough fields for the table's index to split and merge again.
 #[test]
 fn a_big_hash_keeps_its_order() {
     let limits = limits(16);
@@ -128,7 +128,7 @@ fn a_big_hash_keeps_its_order() {
         }
     }
     assert_eq!(pairs(&hash), model);
-    let (image, then) = image.expect("it was taken on the way");
+    let (image, then) = image.expect("the copy was taken halfway");
     assert_eq!(pairs(&image), then);
     while model.len() > 10 {
         let (field, value) = model.swap_remove(model.len() / 3);
@@ -264,7 +264,7 @@ proptest! {
     }
 }
 
-/// Who uses no deadlines pays nothing for them.
+/// A hash without TTLs pays nothing for the feature.
 #[test]
 fn a_hash_has_the_size_of_its_plain_forms() {
     assert_eq!(size_of::<Hash>(), size_of::<Entries<2>>());
@@ -276,7 +276,7 @@ fn a_hash_has_the_size_of_its_plain_forms() {
     let plain = hash.memory_bytes();
     hash.set_deadline(&7u32.to_le_bytes(), Some(5));
     assert!(hash.is_timed());
-    assert!(hash.memory_bytes() < plain + 200, "one deadline costs one deadline");
+    assert!(hash.memory_bytes() < plain + 200, "one TTL adds only constant memory");
     hash.set_deadline(&7u32.to_le_bytes(), None);
     assert_eq!((hash.is_timed(), hash.memory_bytes()), (false, plain));
 }

@@ -1,9 +1,9 @@
-//! The two forms of a hash of which fields expire.
+//! The two representations of a hash with field TTLs.
 //!
-//! The compact one is a buffer of triples: field, value and deadline, 0 for none. As in Redis 7.4
-//! those that expire come first, the earliest in front; so here a removed field leaves no gap to be
-//! filled, and the order is still a function of the history. The big one is the table of an ordinary
-//! hash, with [`Deadlines`] beside it.
+//! The compact one is a buffer of triples: field, value and expiration time (0 for none). As in
+//! Redis 7.4, fields with a TTL come first, sorted by expiration time. Removal therefore shifts
+//! instead of swapping, and the order still depends only on the history. The large one is an
+//! ordinary table plus an [`ExpiryIndex`].
 
 use alloc::vec::Vec;
 
@@ -12,26 +12,23 @@ use crate::keyspace::Expiry;
 use crate::types::packed::{Element, Encoded, Entries};
 use crate::types::table::Table;
 
-/// A hash of which fields expire.
+/// A hash with field TTLs.
 #[derive(Clone, Debug)]
 pub(super) enum Timed {
-    /// A short one.
     Compact(Entries<3>),
-    /// A big one.
     Table(TimedTable),
 }
 
-/// A table, and when its entries expire.
+/// A table and the expiration times of its entries.
 #[derive(Clone, Debug)]
 pub(super) struct TimedTable {
     /// Fields and values.
     pub table: Table<2>,
-    /// Deadlines of some of them.
     pub deadlines: Deadlines,
 }
 
 impl Timed {
-    /// The same fields, none of which expires.
+    /// Converts a compact hash. No field has a TTL.
     pub fn of_compact(entries: &Entries<2>) -> Timed {
         let mut timed = Entries::default();
         for [field, value] in entries.iter() {
@@ -40,12 +37,12 @@ impl Timed {
         Timed::Compact(timed)
     }
 
-    /// The same fields, none of which expires.
+    /// Converts a table. No field has a TTL.
     pub fn of_table(table: Table<2>) -> Timed {
         Timed::Table(TimedTable { table, deadlines: Deadlines::default() })
     }
 
-    /// A copy that can be read in its order: see [`super::Hash::image`].
+    /// See [`super::Hash::snapshot_copy`].
     pub fn image(&self) -> Timed {
         match self {
             Timed::Compact(entries) => Timed::Compact(entries.clone()),
@@ -55,7 +52,6 @@ impl Timed {
         }
     }
 
-    /// How many fields there are.
     pub fn len(&self) -> usize {
         match self {
             Timed::Compact(entries) => entries.len(),
@@ -63,7 +59,7 @@ impl Timed {
         }
     }
 
-    /// The value of a field, and when it expires.
+    /// Returns a field's value and expiration time.
     pub fn get(&self, field: &Encoded<'_>) -> Option<(Element<'_>, Option<u64>)> {
         match self {
             Timed::Compact(entries) => {
@@ -112,7 +108,7 @@ impl Timed {
         }
     }
 
-    /// Adds a field behind all others; false if a table has it already.
+    /// Appends a field. Returns false for a duplicate, which only a table detects.
     pub fn append(&mut self, entry: &[Encoded<'_>; 2], deadline_ms: Option<u64>) -> bool {
         let [field, value] = *entry;
         match self {
@@ -129,7 +125,7 @@ impl Timed {
         true
     }
 
-    /// Sets or clears the deadline of a field that is there.
+    /// Sets or clears the expiration time of an existing field.
     pub fn set_deadline(&mut self, field: &Encoded<'_>, deadline_ms: Option<u64>) {
         match self {
             Timed::Compact(entries) => {
@@ -162,7 +158,7 @@ impl Timed {
         true
     }
 
-    /// The field whose deadline comes first, if it has come.
+    /// Returns the field with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
         match self {
             Timed::Compact(entries) => {
@@ -176,7 +172,7 @@ impl Timed {
         }
     }
 
-    /// Removes up to `most` fields whose deadlines have come, the earliest first; returns how many.
+    /// Removes up to `limit` expired fields, earliest first, and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize {
         match self {
             Timed::Compact(entries) => {
@@ -197,7 +193,7 @@ impl Timed {
         }
     }
 
-    /// How many fields have deadlines that have come, counted up to `most`.
+    /// Counts the expired fields, up to `limit`.
     pub fn expired(&self, now_ms: u64, most: usize) -> usize {
         match self {
             Timed::Compact(entries) => expired(entries, now_ms).min(most),
@@ -205,7 +201,6 @@ impl Timed {
         }
     }
 
-    /// The earliest deadline.
     pub fn earliest_ms(&self) -> Option<u64> {
         match self {
             Timed::Compact(entries) => {
@@ -215,20 +210,20 @@ impl Timed {
         }
     }
 
-    /// Whether it is a table without deadlines, which an ordinary one can replace.
+    /// Returns whether this is a table in which no field has a TTL.
     pub fn is_plain_table(&self) -> bool {
         matches!(self, Timed::Table(timed) if timed.deadlines.is_empty())
     }
 
-    /// The table of a big hash, without its deadlines.
+    /// Returns the table and drops the TTLs. Panics on a compact hash.
     pub fn into_table(self) -> Table<2> {
         match self {
             Timed::Table(timed) => timed.table,
-            Timed::Compact(_) => unreachable!("only a table is taken out"),
+            Timed::Compact(_) => unreachable!("a compact hash has no table"),
         }
     }
 
-    /// Gives up the compact form.
+    /// Converts to the table representation.
     pub fn make_table(&mut self, seed: [u8; 16]) {
         let Timed::Compact(entries) = self else { return };
         let mut timed = TimedTable { table: Table::new(seed), deadlines: Deadlines::default() };
@@ -239,7 +234,7 @@ impl Timed {
         *self = Timed::Table(timed);
     }
 
-    /// How many allocations it consists of, about.
+    /// Estimates the number of allocations.
     pub fn pieces(&self) -> usize {
         match self {
             Timed::Compact(_) => 1,
@@ -247,7 +242,7 @@ impl Timed {
         }
     }
 
-    /// How many bytes of memory it takes, about.
+    /// Estimates the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         size_of::<Timed>()
             + match self {
@@ -264,7 +259,7 @@ impl TimedTable {
     }
 }
 
-/// The deadline that the third element of a triple tells.
+/// Decodes the expiration time in the third element of a triple.
 pub(super) fn deadline_of(element: Element<'_>) -> Option<u64> {
     match element {
         Element::Integer(at_ms @ 1..) => Some(at_ms as u64),
@@ -280,7 +275,7 @@ fn new_deadline(expiry: Expiry, old: Option<u64>) -> Option<u64> {
     }
 }
 
-/// How many of the first fields have expired.
+/// Counts the expired fields, which are at the front.
 fn expired(entries: &Entries<3>, now_ms: u64) -> usize {
     let has_come = |[_, _, deadline]: &[Element<'_>; 3]| {
         deadline_of(*deadline).is_some_and(|at_ms| at_ms <= now_ms)
@@ -288,7 +283,7 @@ fn expired(entries: &Entries<3>, now_ms: u64) -> usize {
     entries.iter().take_while(has_come).count()
 }
 
-/// Adds a field behind those that expire no later.
+/// Inserts a field at its position in expiration order, after fields with the same time.
 fn place(
     entries: &mut Entries<3>,
     field: &Encoded<'_>,
@@ -311,6 +306,6 @@ fn insert(
     value: &Encoded<'_>,
     deadline: Option<u64>,
 ) {
-    let deadline = deadline.map_or(0, |at_ms| i64::try_from(at_ms).expect("below 2^46"));
+    let deadline = deadline.map_or(0, |at_ms| i64::try_from(at_ms).expect("expiration times fit in i64"));
     entries.insert(at, &[*field, *value, Encoded::new(Element::Integer(deadline))]);
 }

@@ -1,5 +1,5 @@
-//! Registers of 6 bits, one behind the other, beginning with the low bits of the first byte: four
-//! registers in three bytes.
+//! The dense encoding: consecutive 6-bit registers, four per three bytes, starting at the low bits
+//! of the first byte.
 
 use super::estimate::Histogram;
 use super::{HEADER, REGISTERS};
@@ -11,20 +11,18 @@ const GROUP: usize = 4;
 /// The length of the whole string, its header included.
 pub(super) const BYTES: usize = HEADER + REGISTERS * BITS / 8;
 
-/// A register.
 pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     let (at, shift) = place(index);
     (load(registers, at) >> shift & MASK) as u8
 }
 
-/// Sets a register.
 pub(super) fn set(registers: &mut [u8], index: usize, value: u8) {
     let (at, shift) = place(index);
     let group = load(registers, at) & !(MASK << shift) | u32::from(value) << shift;
     registers[at..at + 3].copy_from_slice(&group.to_le_bytes()[..3]);
 }
 
-/// Where the group of a register begins, and where in it the register does.
+/// Returns the byte offset of a register's group and its bit offset in the group.
 fn place(index: usize) -> (usize, usize) {
     (index / GROUP * 3, index % GROUP * BITS)
 }
@@ -40,9 +38,9 @@ fn groups(registers: &[u8]) -> impl Iterator<Item = [u8; GROUP]> {
     })
 }
 
-/// The estimate.
+/// Estimates the cardinality.
 pub(super) fn count(registers: &[u8]) -> u64 {
-    // Four histograms, so that equal neighbours do not wait for each other.
+    // Four histograms avoid a dependency chain between equal neighboring registers.
     let mut histograms = [Histogram::default(); GROUP];
     for group in groups(registers) {
         histograms.iter_mut().zip(group).for_each(|(histogram, value)| histogram.add(value, 1));
@@ -52,7 +50,7 @@ pub(super) fn count(registers: &[u8]) -> u64 {
     all.estimate()
 }
 
-/// Raises the registers of a union.
+/// Merges the registers into a union.
 pub(super) fn merge(registers: &[u8], union: &mut [u8]) {
     let (quads, _) = union.as_chunks_mut::<GROUP>();
     for (quad, group) in quads.iter_mut().zip(groups(registers)) {

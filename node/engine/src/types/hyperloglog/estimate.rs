@@ -1,4 +1,4 @@
-//! From registers to a number of elements.
+//! Cardinality estimation from register values.
 //!
 //! The estimator is Otmar Ertl's improved raw estimator ("New cardinality estimation algorithms for
 //! `HyperLogLog` sketches", 2017, algorithm 6), step by step in the order in which Redis computes it,
@@ -28,12 +28,12 @@ impl Histogram {
         self.registers[usize::from(value & 63)] += registers;
     }
 
-    /// Counts what `other` has counted.
+    /// Merges another histogram.
     pub fn add_all(&mut self, other: &Histogram) {
         self.registers.iter_mut().zip(other.registers).for_each(|(sum, count)| *sum += count);
     }
 
-    /// About how many different elements there are.
+    /// Returns the estimated cardinality.
     pub fn estimate(&self) -> u64 {
         let all = REGISTERS as f64;
         let of_value = |value: u32| f64::from(self.registers[value as usize]);
@@ -46,7 +46,7 @@ impl Histogram {
     }
 }
 
-/// `x + sum of x^(2^k) * 2^(k-1)`: the share of registers that are still zero.
+/// `x + sum of x^(2^k) * 2^(k-1)`: the correction for the fraction of registers that are zero.
 #[allow(clippy::float_cmp, reason = "the series is summed until it no longer changes")]
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
@@ -64,7 +64,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
-/// The share of registers that can rise no further.
+/// The correction for the fraction of registers that are saturated.
 #[allow(clippy::float_cmp, reason = "the series is summed until it no longer changes")]
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {

@@ -1,15 +1,15 @@
-//! Which register an element belongs to, and what it would raise it to.
+//! Maps an element to a register index and value.
 
 use super::{INDEX_BITS, PATTERN_BITS, REGISTERS};
 
-/// The seed that Redis chose; another one would make its values unreadable.
+/// Redis's seed. Any other would make sketches incompatible.
 const SEED: u64 = 0xadc8_3b19;
 
 /// The register that an element chooses, and the length of the run of zeros in its hash plus one.
 pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, SEED);
     let index = hash as usize & (REGISTERS - 1);
-    // A bit behind the last one ends the run.
+    // A sentinel bit bounds the run.
     let pattern = hash >> INDEX_BITS | 1 << PATTERN_BITS;
     (index, pattern.trailing_zeros() as u8 + 1)
 }

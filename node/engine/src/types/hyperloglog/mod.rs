@@ -1,17 +1,16 @@
-//! `HyperLogLog`s in the form that Redis keeps them in: a string that clients may read, write and
-//! move between servers.
+//! `HyperLogLog` sketches in Redis's format: a string that clients can read, write and copy between
+//! servers.
 //!
 //! ```text
 //! "HYLL"  encoding  000  cardinality (8 bytes)  registers
 //! ```
 //!
-//! There are 16384 registers. An element's hash chooses one by its low 14 bits, and the register
-//! keeps the longest run of zeros (plus one) that the other bits of such a hash began with. The
-//! encoding is 0 for dense registers ([`dense`]: 6 bits each) and 1 for sparse ones ([`sparse`]:
-//! run lengths). The cardinality is the last estimate, little-endian; its highest bit says that the
-//! registers have changed since.
+//! There are 16384 registers. The low 14 bits of an element's hash select one, which keeps the
+//! longest run of zeros (plus one) seen in the remaining bits. The encoding is 0 for [`dense`] (6
+//! bits per register) and 1 for [`sparse`] (run-length encoded). The cardinality is the cached
+//! estimate, little-endian; its highest bit marks it as stale.
 //!
-//! Nothing here trusts the bytes: clients can store whatever they like under a key.
+//! All input is validated, because clients can store arbitrary bytes under the key.
 
 mod dense;
 mod estimate;
@@ -29,7 +28,7 @@ pub use sparse::Runs;
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 
 const INDEX_BITS: u32 = 14;
-/// Bits of a hash that do not choose the register; a register is at most one more.
+/// Number of hash bits that do not select the register. A register's value is at most one more.
 const PATTERN_BITS: u32 = 64 - INDEX_BITS;
 const HEADER: usize = 16;
 const MAGIC: &[u8; 4] = b"HYLL";
@@ -39,11 +38,10 @@ const SPARSE: u8 = 1;
 /// The highest bit of the cardinality.
 const STALE: u8 = 0x80;
 
-/// The registers contradict the format.
+/// The register data is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupted;
 
-/// How registers are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegisterEncoding {
     /// 6 bits each.
@@ -52,14 +50,14 @@ pub enum RegisterEncoding {
     Sparse,
 }
 
-/// A string that has the form of a `HyperLogLog`; its registers may still be corrupted.
+/// A string with a valid `HyperLogLog` header. Its registers may still be corrupted.
 #[derive(Clone, Copy, Debug)]
 pub struct HyperLogLogRef<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> HyperLogLogRef<'a> {
-    /// Checks the form of a string.
+    /// Validates the header, and the length if the encoding is dense.
     pub fn new(bytes: &'a [u8]) -> Option<Self> {
         let (header, _) = bytes.split_at_checked(HEADER)?;
         let whole = match header[ENCODING_AT] {
@@ -70,7 +68,6 @@ impl<'a> HyperLogLogRef<'a> {
         (whole && header.starts_with(MAGIC)).then_some(HyperLogLogRef { bytes })
     }
 
-    /// How its registers are kept.
     pub fn encoding(self) -> RegisterEncoding {
         match self.bytes[ENCODING_AT] {
             DENSE => RegisterEncoding::Dense,
@@ -83,11 +80,10 @@ impl<'a> HyperLogLogRef<'a> {
         Runs::new(&self.bytes[HEADER..])
     }
 
-    /// About how many different elements were added: the estimate that is kept with the registers
-    /// if they have not changed since, or else a new one.
+    /// Returns the estimated cardinality, from the cache unless that is stale.
     ///
     /// # Errors
-    /// [`Corrupted`].
+    /// Returns [`Corrupted`] if the sparse registers are malformed.
     pub fn count(self) -> Result<u64, Corrupted> {
         let kept = u64::from_le_bytes(self.bytes[8..HEADER].try_into().expect("eight bytes"));
         if kept >> 63 == 0 {
@@ -100,7 +96,7 @@ impl<'a> HyperLogLogRef<'a> {
     }
 }
 
-/// Registers that are not packed: a union in the making.
+/// Unpacked registers that accumulate the union of several sketches.
 #[derive(Debug)]
 pub struct Union {
     registers: Vec<u8>,
@@ -113,10 +109,10 @@ impl Default for Union {
 }
 
 impl Union {
-    /// Takes in all elements that were added to `other`.
+    /// Merges `other` into the union.
     ///
     /// # Errors
-    /// [`Corrupted`]; the union is of no use then.
+    /// Returns [`Corrupted`] if `other` is malformed. The union must be discarded then.
     pub fn add(&mut self, other: HyperLogLogRef<'_>) -> Result<(), Corrupted> {
         let registers = &other.bytes[HEADER..];
         match other.encoding() {
@@ -126,14 +122,13 @@ impl Union {
         Ok(())
     }
 
-    /// About how many different elements were added.
+    /// Returns the estimated cardinality.
     pub fn count(&self) -> u64 {
         let mut histogram = estimate::Histogram::default();
         self.registers.iter().for_each(|value| histogram.add(*value, 1));
         histogram.estimate()
     }
 
-    /// The registers.
     pub fn registers(&self) -> &[u8] {
         &self.registers
     }
@@ -156,17 +151,14 @@ impl Default for HyperLogLog {
 }
 
 impl HyperLogLog {
-    /// A copy.
     pub fn copy_of(original: HyperLogLogRef<'_>) -> Self {
         HyperLogLog { bytes: original.bytes.to_vec() }
     }
 
-    /// The string.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The string, to be read as a `HyperLogLog`.
     pub fn as_ref(&self) -> HyperLogLogRef<'_> {
         HyperLogLogRef { bytes: &self.bytes }
     }
@@ -174,7 +166,7 @@ impl HyperLogLog {
     /// Adds an element; true if a register changed. Stays sparse up to `sparse_bytes_max` bytes.
     ///
     /// # Errors
-    /// [`Corrupted`].
+    /// Returns [`Corrupted`] if the sparse registers are malformed.
     pub fn add(&mut self, element: &[u8], sparse_bytes_max: usize) -> Result<bool, Corrupted> {
         let (index, value) = hash::register_of(element);
         self.raise(index, value, sparse_bytes_max)
@@ -184,7 +176,7 @@ impl HyperLogLog {
     /// bytes.
     ///
     /// # Errors
-    /// [`Corrupted`].
+    /// Returns [`Corrupted`] if the sparse registers are malformed.
     pub fn raise(
         &mut self,
         index: usize,
@@ -207,7 +199,7 @@ impl HyperLogLog {
     /// Changes the encoding to dense.
     ///
     /// # Errors
-    /// [`Corrupted`].
+    /// Returns [`Corrupted`] if the sparse registers are malformed.
     pub fn make_dense(&mut self) -> Result<(), Corrupted> {
         if self.as_ref().encoding() == RegisterEncoding::Sparse {
             let mut bytes = vec![0; dense::BYTES];
@@ -221,7 +213,7 @@ impl HyperLogLog {
         Ok(())
     }
 
-    /// Says that the estimate that is kept with the registers is out of date.
+    /// Invalidates the cached estimate.
     pub fn mark_stale(&mut self) {
         self.bytes[HEADER - 1] |= STALE;
     }

@@ -1,16 +1,16 @@
-//! What `PFSELFTEST` checks on the machine that it runs on.
+//! The checks behind `PFSELFTEST`.
 
 use super::{HyperLogLog, REGISTERS, add_dense, dense};
 
-/// Adds numbers up to this one.
+/// Number of elements added.
 const ELEMENTS: u64 = 20_000;
 /// Four standard errors of an estimate from 16384 registers.
 const ERROR_MAX: f64 = 4.0 * 1.04 / 128.0;
 
-/// Fills registers and reads them back, and compares estimates with the truth and with each other.
+/// Checks register packing, and compares sparse and dense estimates with the true count.
 ///
 /// # Errors
-/// What went wrong.
+/// Returns the error reply for the first failed check.
 pub fn self_test() -> Result<(), &'static str> {
     let mut registers = alloc::vec![0; dense::BYTES];
     let value_of = |index: usize, round: usize| ((index * 7 + round) % 64) as u8;
@@ -34,7 +34,7 @@ pub fn self_test() -> Result<(), &'static str> {
             }
             let off = estimate.map_or(f64::INFINITY, |estimate| estimate as f64 - number as f64);
             if off.abs() > (number as f64 * ERROR_MAX).max(2.0) {
-                return Err("TESTFAILED an estimate is too far from the truth");
+                return Err("TESTFAILED an estimate is too far from the true count");
             }
         }
     }

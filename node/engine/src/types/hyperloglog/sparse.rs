@@ -1,4 +1,4 @@
-//! Registers as run lengths.
+//! The sparse encoding: run-length encoded registers.
 //!
 //! ```text
 //! 00llllll            1 to 64 registers are zero
@@ -14,7 +14,7 @@ use super::{Corrupted, REGISTERS};
 const ZEROS_MAX: usize = 64;
 const VALUE_MAX: u8 = 32;
 const VALUES_MAX: usize = 4;
-/// How many runs around a change are looked at for neighbours that can be joined, as in Redis.
+/// Number of runs scanned for merging after a change, as in Redis.
 const JOIN_SCAN: usize = 5;
 
 /// All registers are zero.
@@ -23,11 +23,10 @@ pub(super) const ALL_ZERO: [u8; 2] = [0x40 | ((REGISTERS - 1) >> 8) as u8, 0xff]
 /// Registers in a row that have the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// Their value.
     pub value: u8,
-    /// How many there are.
+    /// Number of registers.
     pub len: usize,
-    /// How many bytes the run takes.
+    /// Encoded size in bytes.
     pub bytes: usize,
 }
 
@@ -46,7 +45,7 @@ impl Run {
     }
 }
 
-/// The runs of sparse registers. Ends behind the first error.
+/// Iterates over the runs of sparse registers. Stops after the first error.
 #[derive(Clone, Debug)]
 pub struct Runs<'a> {
     rest: &'a [u8],
@@ -71,8 +70,8 @@ impl Iterator for Runs<'_> {
     }
 }
 
-/// The runs with the register at which each begins; there must be as many registers as there
-/// should.
+/// Calls `visit` with each run and its first register. Fails unless the runs cover exactly all
+/// registers.
 fn for_each(registers: &[u8], mut visit: impl FnMut(usize, Run)) -> Result<(), Corrupted> {
     let mut first = 0;
     for run in Runs::new(registers) {
@@ -95,33 +94,33 @@ pub(super) fn unpack(registers: &[u8], mut visit: impl FnMut(usize, u8)) -> Resu
     })
 }
 
-/// The estimate.
+/// Estimates the cardinality.
 pub(super) fn count(registers: &[u8]) -> Result<u64, Corrupted> {
     let mut histogram = Histogram::default();
     for_each(registers, |_, run| histogram.add(run.value, run.len as u32))?;
     Ok(histogram.estimate())
 }
 
-/// Raises the registers of a union.
+/// Merges the registers into a union.
 pub(super) fn merge(registers: &[u8], union: &mut [u8]) -> Result<(), Corrupted> {
     unpack(registers, |index, value| union[index] = union[index].max(value))
 }
 
-/// What became of an attempt to raise a register.
+/// The outcome of raising a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Raised {
-    /// It is as high already.
+    /// The register already has at least this value.
     No,
     Yes,
-    /// Only dense registers can have this value, or the bytes would become too many.
+    /// The value or the resulting size requires the dense encoding.
     DoesNotFit,
 }
 
-/// Raises the register at `index`, of those that begin at byte `start` of a string that may grow
-/// to `bytes_max` bytes.
+/// Raises register `index`. The registers start at byte `start`, and the string may grow to
+/// `bytes_max`.
 ///
-/// Only the run around the register is rewritten, and only its neighbours are joined with it, as
-/// Redis does: the same additions give the same bytes.
+/// As in Redis, only the run that holds the register is rewritten and merged with its neighbors, so
+/// the same additions produce the same bytes.
 pub(super) fn raise(
     bytes: &mut Vec<u8>,
     start: usize,
@@ -150,9 +149,9 @@ pub(super) fn raise(
 
 /// The run that holds a register.
 struct Found {
-    /// Its byte.
+    /// Byte offset of the run.
     at: usize,
-    /// The byte of the run before it, or its own if it is the first.
+    /// Byte offset of the previous run, or `at` for the first.
     previous: usize,
     /// Its first register.
     first: usize,
@@ -172,7 +171,7 @@ fn find(bytes: &[u8], start: usize, index: usize) -> Result<Found, Corrupted> {
     }
 }
 
-/// Joins neighbours that have the same value, from the run at byte `at` on.
+/// Merges adjacent runs with the same value, starting at byte `at`.
 fn join(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOIN_SCAN {
         let Some(Ok(run)) = bytes.get(at..).map(Run::decode) else { return };
@@ -193,7 +192,8 @@ fn value_byte(value: u8, len: usize) -> u8 {
     0x80 | (value - 1) << 2 | (len - 1) as u8
 }
 
-/// What takes the place of a run: what is left before and behind the register, and the register.
+/// The runs that replace a split run: the part before the register, the register, and the part
+/// after.
 #[derive(Default)]
 struct Sequence {
     bytes: [u8; 5],

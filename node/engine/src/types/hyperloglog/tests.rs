@@ -1,4 +1,4 @@
-//! Sparse and dense registers must tell the same story, and no bytes may be trusted.
+//! Tests that sparse and dense registers agree and that malformed input is rejected.
 
 use alloc::vec::Vec;
 
@@ -72,7 +72,7 @@ fn only_the_right_header_is_read() {
     let empty = HyperLogLog::default();
     let right = empty.as_bytes();
     assert!(HyperLogLogRef::new(right).is_some());
-    assert!(HyperLogLogRef::new(&right[..16]).is_some(), "no registers are a matter of counting");
+    assert!(HyperLogLogRef::new(&right[..16]).is_some(), "missing registers are detected only when counting");
     assert!(HyperLogLogRef::new(&right[..15]).is_none());
     for (at, byte) in [(0, b'h'), (4, 0), (4, 2)] {
         let mut wrong = right.to_vec();

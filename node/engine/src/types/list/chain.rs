@@ -1,12 +1,11 @@
-//! A long list: chunks of about 8 KiB in a double-ended queue.
+//! The quicklist encoding: a deque of chunks of about 8 KiB.
 
 use super::chunk::{Chunk, stored_len};
 use super::directory::Directory;
 use crate::types::packed::Encoded;
 use crate::types::{PIECE_BYTES, Removed};
 
-/// How many bytes of elements a chunk takes before another one is begun. A longer element has a
-/// chunk to itself.
+/// Maximum encoded size of a chunk. A longer element gets its own chunk.
 pub(super) const CHUNK_BYTES: usize = 8192;
 
 /// Chunks in order, none of them empty.
@@ -17,12 +16,12 @@ pub(super) struct Chain {
     byte_len: usize,
 }
 
-/// Where an element is.
+/// The position of an element in a chain.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
-    /// The number of its chunk.
+    /// Index of the chunk.
     pub chunk: usize,
-    /// Its number in the chunk.
+    /// Index within the chunk.
     pub index: usize,
 }
 
@@ -40,17 +39,15 @@ impl Chain {
         all
     }
 
-    /// How many elements there are.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// How many bytes the elements with their sizes take.
+    /// Returns the encoded size of all elements, including their trailing sizes.
     pub fn byte_len(&self) -> usize {
         self.byte_len
     }
 
-    /// How many chunks there are.
     pub fn pieces(&self) -> usize {
         self.chunks.len()
     }
@@ -60,7 +57,7 @@ impl Chain {
         self.chunks.iter()
     }
 
-    /// How many bytes of memory the chunks take.
+    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.chunks.heap_bytes()
     }
@@ -79,7 +76,7 @@ impl Chain {
         self.count(element);
     }
 
-    /// Appends so many elements that look as they do in a chunk, and are not more than fit into one.
+    /// Appends `count` already encoded elements, which must fit in one chunk.
     pub fn append_packed(&mut self, packed: &[u8], count: usize) {
         match self.chunks.back_mut() {
             Some(last) if last.byte_len() + packed.len() <= CHUNK_BYTES => {
@@ -105,7 +102,7 @@ impl Chain {
         self.count(element);
     }
 
-    /// Where the element at this index is, which is below `len()`. Walks from the nearer end.
+    /// Locates the element at `index`, which must be below `len()`. Scans from the nearer end.
     pub fn seek(&self, index: usize) -> Place {
         if index < self.len / 2 {
             let mut before = 0;
@@ -143,7 +140,7 @@ impl Chain {
         }
     }
 
-    /// Puts an element between two halves of a full chunk.
+    /// Splits a full chunk and inserts an element between the halves.
     fn split_for(&mut self, number: usize, index: usize, element: &Encoded<'_>) {
         let chunk = &mut self.chunks[number];
         let mut behind = chunk.split_off(chunk.seek(index), index);
@@ -178,8 +175,8 @@ impl Chain {
         }
     }
 
-    /// Removes `count` elements from this index on; so many there are. Returns the chunks that have
-    /// gone as a whole.
+    /// Removes `count` elements starting at `index`, which must be in bounds. Returns the chunks
+    /// that were removed whole.
     pub fn remove(&mut self, index: usize, count: usize) -> RemovedChunks {
         if count == 0 {
             return RemovedChunks::default();
@@ -211,8 +208,8 @@ impl Chain {
         RemovedChunks { chunks, byte_len }
     }
 
-    /// Removes up to `most` elements that equal `element`, counted from one of the ends, and
-    /// returns how many there were, and the chunks that held no others.
+    /// Removes up to `limit` elements equal to `element`, counting from one end. Returns their
+    /// number and the chunks that became empty.
     pub fn remove_equal(
         &mut self,
         element: &Encoded<'_>,
@@ -242,7 +239,7 @@ impl Chain {
         self.byte_len += stored_len(element);
     }
 
-    /// Merges two neighbours if both together are small.
+    /// Merges a chunk with the next if they are small together.
     fn merge_with_next(&mut self, at: usize) {
         let Some(next) = self.chunks.get(at + 1) else { return };
         if self.chunks[at].byte_len() + next.byte_len() <= CHUNK_BYTES / 2 {
@@ -251,7 +248,7 @@ impl Chain {
         }
     }
 
-    /// Takes out empty chunks, and merges small neighbours throughout.
+    /// Removes empty chunks and merges all small neighbors.
     fn merge_all(&mut self) -> RemovedChunks {
         let mut empty = RemovedChunks::default();
         for chunk in core::mem::take(&mut self.chunks) {
@@ -270,9 +267,9 @@ impl Chain {
     }
 }
 
-/// Chunks that have gone as a whole.
+/// Chunks removed from a list, for lazy freeing.
 #[derive(Debug, Default)]
-#[must_use = "dropping them may take long"]
+#[must_use = "dropping these may be slow; pass them to WriteCx::discard"]
 pub struct RemovedChunks {
     chunks: Directory,
     /// Bytes of elements in them.

@@ -1,4 +1,4 @@
-//! One node of a list: elements packed into a buffer that is open at both ends.
+//! One node of a list: elements packed into a buffer that can grow at both ends.
 //!
 //! ```text
 //! ┌ gap ┬ element │ its size ┬ element │ its size ┬ … ┬ spare ┐
@@ -23,30 +23,29 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
-    /// How many elements there are.
     #[inline]
     pub fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// How many bytes the elements with their sizes take.
+    /// Returns the encoded size of all elements, including their trailing sizes.
     #[inline]
     pub fn byte_len(&self) -> usize {
         self.bytes.len() - self.front()
     }
 
-    /// How many bytes of memory the buffer takes.
+    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// Where the first element begins.
+    /// Returns the offset of the first element.
     #[inline]
     pub fn front(&self) -> usize {
         self.start as usize
     }
 
-    /// Where the last element ends.
+    /// Returns the offset after the last element.
     #[inline]
     pub fn back(&self) -> usize {
         self.bytes.len()
@@ -58,13 +57,13 @@ impl Chunk {
         element::first(&self.bytes[at..]).0
     }
 
-    /// Where the elements from number `index` on begin.
+    /// Iterates over the offsets of the elements from `index` on.
     pub fn offsets(&self, index: usize) -> impl Iterator<Item = usize> {
         let first = self.seek(index);
         core::iter::successors(Some(first), |&at| Some(self.next(at))).take(self.len() - index)
     }
 
-    /// Where the elements begin, from the last to the first.
+    /// Iterates over the offsets of the elements from last to first.
     pub fn offsets_backwards(&self) -> impl Iterator<Item = usize> {
         (0..self.len()).scan(self.back(), |at, _| {
             *at = self.previous(*at);
@@ -72,14 +71,14 @@ impl Chunk {
         })
     }
 
-    /// Where the element behind the one at `at` begins.
+    /// Returns the offset of the element after the one at `at`.
     #[inline]
     pub fn next(&self, at: usize) -> usize {
         let size = element::size_of_first(&self.bytes[at..]);
         at + size + trailer_len(size)
     }
 
-    /// Where the element before `at` begins.
+    /// Returns the offset of the element before `at`.
     #[inline]
     pub fn previous(&self, at: usize) -> usize {
         let (mut size, mut shift, mut end) = (0, 0, at);
@@ -94,7 +93,7 @@ impl Chunk {
         }
     }
 
-    /// Where the element at this index begins; for `index == len()`, where the last one ends.
+    /// Returns the offset of element `index`, or the end offset for `len()`.
     pub fn seek(&self, index: usize) -> usize {
         if index <= self.len() / 2 {
             (0..index).fold(self.front(), |at, _| self.next(at))
@@ -103,7 +102,7 @@ impl Chunk {
         }
     }
 
-    /// Whether this element begins at `at`.
+    /// Returns whether the element at offset `at` equals `element`.
     #[inline]
     pub fn holds(&self, at: usize, element: &Encoded<'_>) -> bool {
         element.begins(&self.bytes[at..])
@@ -130,7 +129,7 @@ impl Chunk {
         self.count += 1;
     }
 
-    /// Puts an element where another one begins, or at the back.
+    /// Inserts an element at an element boundary.
     pub fn insert(&mut self, at: usize, element: &Encoded<'_>) {
         if at == self.front() {
             return self.push_front(element);
@@ -146,7 +145,7 @@ impl Chunk {
         write(element, buffer::resize_range(&mut self.bytes, range, stored_len(element)));
     }
 
-    /// Removes `count` elements from number `index` on, and returns how many bytes have gone.
+    /// Removes `count` elements starting at `index` and returns their size in bytes.
     pub fn remove(&mut self, index: usize, count: usize) -> usize {
         let start = self.seek(index);
         let end = if index + count == self.len() {
@@ -170,8 +169,8 @@ impl Chunk {
         }
     }
 
-    /// Removes up to `most` elements that equal `element`, counted from the front or the back, and
-    /// returns how many bytes and how many elements have gone.
+    /// Removes up to `limit` elements equal to `element`, counting from one end. Returns the bytes
+    /// and elements removed.
     pub fn remove_equal(
         &mut self,
         element: &Encoded<'_>,
@@ -200,7 +199,7 @@ impl Chunk {
         (found.len() * size, found.len())
     }
 
-    /// Takes out everything from `at` on, which is the beginning of element number `index`.
+    /// Splits the chunk at offset `at`, which must be the start of element `index`.
     pub fn split_off(&mut self, at: usize, index: usize) -> Chunk {
         let bytes = self.bytes.split_off(at);
         let count = self.count - index as u32;
@@ -209,17 +208,17 @@ impl Chunk {
         Chunk { bytes, start: 0, count }
     }
 
-    /// A chunk of so many elements that look as they do here.
+    /// Creates a chunk from `count` already encoded elements.
     pub fn of_packed(packed: &[u8], count: usize) -> Chunk {
         Chunk { bytes: packed.to_vec(), start: 0, count: count as u32 }
     }
 
-    /// The elements from number `index` on as they are, each with its size behind it.
+    /// Returns the encoded elements from `index` on.
     pub fn packed(&self, index: usize) -> &[u8] {
         &self.bytes[self.seek(index)..]
     }
 
-    /// Appends so many elements that look as they do here.
+    /// Appends `count` already encoded elements.
     pub fn append_packed(&mut self, packed: &[u8], count: usize) {
         buffer::reserve(&mut self.bytes, packed.len());
         self.bytes.extend_from_slice(packed);
@@ -231,7 +230,7 @@ impl Chunk {
         self.append_packed(other.packed(0), other.len());
     }
 
-    /// Gives up gap and spare room: nothing more will be pushed here.
+    /// Releases the gap and spare capacity of a chunk that will not grow further.
     pub fn trim(&mut self) {
         self.close_gap();
         self.bytes.shrink_to_fit();
@@ -251,7 +250,7 @@ impl Chunk {
     }
 }
 
-/// How many bytes an element takes with its size behind it.
+/// Returns the encoded size of an element, including its trailing size.
 #[inline]
 pub(super) fn stored_len(element: &Encoded<'_>) -> usize {
     let size = element.len();
@@ -265,7 +264,7 @@ fn write(element: &Encoded<'_>, place: &mut [u8]) {
     place[element.len()..].copy_from_slice(&trailer[..len]);
 }
 
-/// A size to be read backwards, and how many bytes it takes.
+/// Encodes a size so that it can be read backwards. Returns the bytes and their count.
 #[inline]
 fn trailer(size: usize) -> ([u8; 5], usize) {
     let len = trailer_len(size);

@@ -1,13 +1,12 @@
-//! The chunks of a long list by number, in blocks.
+//! The chunks of a long list, stored in a two-level deque.
 //!
 //! ```text
-//! blocks   512 chunks │ 512 chunks │ … │ up to 512 chunks      either end may be open
+//! blocks   512 chunks │ 512 chunks │ … │ up to 512 chunks      either end may be partly filled
 //! ```
 //!
-//! One queue of all chunks would double: the push that finds it full moves every entry. Here
-//! nothing moves but the entries of one block, and of the queue of blocks, which is so much
-//! shorter. Whole blocks leave a list without being looked at. A copy shares the chunks; whoever
-//! changes one copies it first.
+//! A single deque would double when full and move every entry. Here a push moves at most one
+//! block's entries, or the much shorter deque of blocks. Whole blocks are removed without visiting
+//! their chunks. Clones share the chunks copy-on-write.
 
 use alloc::collections::VecDeque;
 use core::ops::{Index, IndexMut, Range};
@@ -16,10 +15,10 @@ use triomphe::Arc;
 
 use super::chunk::Chunk;
 
-/// The most chunks of a block.
+/// Maximum number of chunks per block.
 const BLOCK_MAX: usize = 512;
 
-/// Chunks by number, added and removed anywhere.
+/// A sequence of chunks that supports insertion and removal at any index.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
     /// None is empty.
@@ -28,27 +27,22 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// How many chunks there are.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// The first chunk.
     pub fn front_mut(&mut self) -> Option<&mut Chunk> {
         Some(Arc::make_mut(self.blocks.front_mut()?.front_mut()?))
     }
 
-    /// The last chunk.
     pub fn back_mut(&mut self) -> Option<&mut Chunk> {
         Some(Arc::make_mut(self.blocks.back_mut()?.back_mut()?))
     }
 
-    /// The chunk with a number, if there is one.
     pub fn get(&self, number: usize) -> Option<&Chunk> {
         (number < self.len).then(|| &self[number])
     }
 
-    /// Puts a chunk before the first.
     pub fn push_front(&mut self, chunk: Chunk) {
         self.len += 1;
         match self.blocks.front_mut() {
@@ -57,7 +51,6 @@ impl Directory {
         }
     }
 
-    /// Puts a chunk behind the last.
     pub fn push_back(&mut self, chunk: Chunk) {
         self.len += 1;
         match self.blocks.back_mut() {
@@ -66,7 +59,7 @@ impl Directory {
         }
     }
 
-    /// Puts a chunk before the one with this number, or behind the last for [`Directory::len`].
+    /// Inserts a chunk before index `number`, or appends it if that is [`Directory::len`].
     pub fn insert(&mut self, number: usize, chunk: Chunk) {
         if number == self.len {
             return self.push_back(chunk);
@@ -81,10 +74,9 @@ impl Directory {
         self.len += 1;
     }
 
-    /// Takes out the chunk with this number.
     pub fn remove(&mut self, number: usize) -> Chunk {
         let (block, at) = self.place_of(number);
-        let chunk = self.blocks[block].remove(at).expect("the number is below the length");
+        let chunk = self.blocks[block].remove(at).expect("the index is in bounds");
         self.len -= 1;
         if self.blocks[block].is_empty() {
             self.blocks.remove(block);
@@ -94,7 +86,7 @@ impl Directory {
         Arc::unwrap_or_clone(chunk)
     }
 
-    /// Takes out the chunks with these numbers.
+    /// Removes and returns a range of chunks.
     pub fn take(&mut self, numbers: Range<usize>) -> Directory {
         if numbers.is_empty() {
             return Directory::default();
@@ -110,7 +102,7 @@ impl Directory {
         self.blocks.iter().flatten().map(|chunk| &**chunk)
     }
 
-    /// How many bytes of memory the chunks take.
+    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let blocks = self.blocks.capacity() * size_of::<VecDeque<Arc<Chunk>>>();
         let entries: usize = self.blocks.iter().map(VecDeque::capacity).sum();
@@ -119,7 +111,6 @@ impl Directory {
         blocks + entries * size_of::<Arc<Chunk>>() + chunks
     }
 
-    /// Takes out everything from a number on.
     fn split_off(&mut self, number: usize) -> Directory {
         if number == self.len {
             return Directory::default();
@@ -144,16 +135,16 @@ impl Directory {
         }
     }
 
-    /// Makes one block of two neighbours if both together are small.
+    /// Merges a block with the next if they are small together.
     fn join(&mut self, block: usize) {
         let Some(next) = self.blocks.get(block + 1) else { return };
         if self.blocks[block].len() + next.len() <= BLOCK_MAX / 2 {
-            let mut next = self.blocks.remove(block + 1).expect("it was just there");
+            let mut next = self.blocks.remove(block + 1).expect("the next block exists");
             self.blocks[block].append(&mut next);
         }
     }
 
-    /// The block of a chunk, and the chunk's place in it. Walks from the nearer end.
+    /// Returns a chunk's block and its index in that block. Scans from the nearer end.
     fn place_of(&self, number: usize) -> (usize, usize) {
         if number < self.len / 2 {
             let mut before = 0;
@@ -172,7 +163,7 @@ impl Directory {
                 }
             }
         }
-        unreachable!("the number is below the length")
+        unreachable!("the index is in bounds")
     }
 }
 
@@ -236,7 +227,7 @@ mod tests {
         assert!(directory.blocks.iter().all(|block| (1..=BLOCK_MAX).contains(&block.len())));
     }
 
-    /// Where the entries of all chunks are.
+    /// Returns the addresses of all chunk pointers.
     fn places(directory: &Directory) -> Vec<*const Arc<Chunk>> {
         directory.blocks.iter().flatten().map(core::ptr::from_ref).collect()
     }
@@ -262,8 +253,8 @@ mod tests {
                 before = after;
             }
         }
-        // At the end nothing moves where the allocator lets a block grow in its place.
-        assert!(all > BLOCK_MAX, "they are counted");
+        // Pushing at the back moves nothing if the allocator grows the block in place.
+        assert!(all > BLOCK_MAX, "the test observes moves");
     }
 
     #[test]

@@ -1,13 +1,13 @@
-//! The list: elements in the order of the client's choosing.
+//! The list type.
 //!
-//! A short list is one [`Chunk`] of packed elements, a long one a [`Chain`] of them. Pushing and
-//! popping at both ends takes constant time; everything else walks, over chunks first and then
-//! inside one, from the nearer end.
+//! A short list is one [`Chunk`] of packed elements, and a long one is a [`Chain`] of chunks.
+//! Pushing and popping at either end takes constant time. Other operations scan from the nearer
+//! end, first over chunks and then within one.
 //!
-//! How elements are divided into chunks cannot be observed. The encoding can, and follows Redis
-//! 7.2: a list becomes a quicklist when it would exceed `list-max-listpack-size`, and a listpack
-//! again when removals bring it down to half of that. It depends on numbers of elements and bytes
-//! only, and these do not depend on the chunks.
+//! Chunk boundaries are not observable, but the encoding is, and it follows Redis 7.2: a list
+//! becomes a quicklist when it would exceed `list-max-listpack-size`, and a listpack again when
+//! removals bring it down to half of that. The encoding depends only on element and byte counts,
+//! not on the chunks.
 
 mod chain;
 mod chunk;
@@ -25,12 +25,12 @@ use crate::settings::Settings;
 
 pub use self::chain::RemovedChunks;
 
-/// What a Redis listpack takes beyond its elements, in bytes.
+/// Size of a listpack's header and terminator, in bytes.
 const LISTPACK_FRAME: usize = 7;
-/// The bytes beyond which a list is long even if it is only limited by number.
+/// A list larger than this is a quicklist even if the configured limit is an element count.
 const SAFE_BYTES: usize = 8192;
 
-/// When a list counts as long.
+/// The threshold between the listpack and quicklist encodings.
 #[derive(Clone, Copy, Debug)]
 pub struct ListLimits {
     most: Most,
@@ -43,7 +43,6 @@ enum Most {
 }
 
 impl ListLimits {
-    /// The limit that the shard's settings give.
     pub fn new(settings: &Settings) -> Self {
         let most = match settings.list_node_size {
             size @ 0.. => Most::Elements((size as usize).max(1)),
@@ -59,7 +58,7 @@ impl ListLimits {
         }
     }
 
-    /// Whether a long list has become short enough to count as short again.
+    /// Returns whether a quicklist is small enough to convert back to a listpack.
     fn leave_room_for(self, bytes: usize, elements: usize) -> bool {
         match self.most {
             Most::Bytes(most) => bytes <= most / 2,
@@ -96,7 +95,6 @@ impl Default for List {
 }
 
 impl List {
-    /// How many elements it holds.
     #[inline]
     pub fn len(&self) -> usize {
         match &self.form {
@@ -105,14 +103,13 @@ impl List {
         }
     }
 
-    /// Whether it holds nothing.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Prepares for `texts` to be added: makes the list long, if it will be. As in Redis this looks
-    /// at the bytes of the texts alone.
+    /// Converts to a quicklist if adding `texts` will exceed the limit. As in Redis, only their raw
+    /// lengths count.
     pub fn expect<'a>(&mut self, texts: impl Iterator<Item = &'a [u8]>, limits: ListLimits) {
         let Form::Packed(chunk) = &self.form else { return };
         let start = (chunk.byte_len() + LISTPACK_FRAME, chunk.len());
@@ -123,7 +120,7 @@ impl List {
         }
     }
 
-    /// Makes the list short again after removals, if it is.
+    /// Converts back to a listpack if removals have made the list small enough.
     pub fn settle(&mut self, limits: ListLimits) {
         let Form::Chain(chain) = &self.form else { return };
         if limits.leave_room_for(chain.byte_len() + LISTPACK_FRAME, chain.len()) {
@@ -131,7 +128,7 @@ impl List {
         }
     }
 
-    /// Makes the list long. A snapshot is restored with it.
+    /// Converts to a quicklist. Also used to restore the encoding from a snapshot.
     pub fn make_chain(&mut self) {
         if let Form::Packed(chunk) = &mut self.form {
             self.form = Form::Chain(Box::new(Chain::of(core::mem::take(chunk))));
@@ -149,8 +146,7 @@ impl List {
         }
     }
 
-    /// Appends `count` elements, packed as in a listpack and behind each other: each with its size
-    /// behind it, and the text of an integer as that integer.
+    /// Appends `count` elements in canonical listpack encoding, including their trailing sizes.
     pub fn append_packed(&mut self, packed: &[u8], count: usize) {
         match &mut self.form {
             Form::Packed(chunk) => chunk.append_packed(packed, count),
@@ -165,8 +161,8 @@ impl List {
         }
     }
 
-    /// The elements from an index on, packed as in a listpack, in runs of any length: the bytes of
-    /// each, and how many elements they are.
+    /// Iterates over the listpack-encoded elements from `index` on, in runs of arbitrary length.
+    /// Yields the bytes and element count of each run.
     pub fn packed(&self, index: usize) -> impl Iterator<Item = (&[u8], usize)> {
         let place = match &self.form {
             Form::Chain(chain) if index < chain.len() => chain.seek(index),
@@ -184,7 +180,7 @@ impl List {
         if index < self.len() { self.range(index, 1).next() } else { None }
     }
 
-    /// Replaces the element at an index, which is below `len()`.
+    /// Replaces the element at `index`, which must be below `len()`.
     pub fn replace(&mut self, index: usize, text: &[u8]) {
         let element = Encoded::of(text);
         match &mut self.form {
@@ -193,7 +189,7 @@ impl List {
         }
     }
 
-    /// Puts an element before the one at an index, or at the back for `len()`.
+    /// Inserts an element before `index`, or appends it if `index` is `len()`.
     pub fn insert(&mut self, index: usize, text: &[u8]) {
         if index == self.len() {
             return self.push(End::Back, text);
@@ -205,9 +201,9 @@ impl List {
         }
     }
 
-    /// Removes `count` elements from an index on; so many there are.
+    /// Removes `count` elements starting at `index`. The range must be in bounds.
     pub fn remove(&mut self, index: usize, count: usize) -> RemovedChunks {
-        assert!(index + count <= self.len(), "only what is there can be removed");
+        assert!(index + count <= self.len(), "the range must be within the list");
         if count == 0 {
             return RemovedChunks::default();
         }
@@ -220,8 +216,8 @@ impl List {
         }
     }
 
-    /// Removes up to `most` elements that equal `text`, the first or the last ones, and returns
-    /// how many there were.
+    /// Removes up to `limit` elements equal to `text`, counting from one end, and returns their
+    /// number.
     pub fn remove_equal(&mut self, text: &[u8], most: usize, from: End) -> (usize, RemovedChunks) {
         let (element, backwards) = (Encoded::of(text), from == End::Back);
         match &mut self.form {
@@ -237,7 +233,7 @@ impl List {
         self.range(0, self.len())
     }
 
-    /// `count` elements in order from an index on; fewer if the list ends before.
+    /// Iterates over up to `count` elements starting at `index`.
     pub fn range(&self, index: usize, count: usize) -> impl Iterator<Item = Element<'_>> {
         let place = match &self.form {
             Form::Chain(chain) if index < chain.len() => chain.seek(index),
@@ -258,8 +254,8 @@ impl List {
         chunks.flat_map(|chunk| chunk.offsets_backwards().map(|at| chunk.read(at)))
     }
 
-    /// The indexes of the elements that equal `text`, from one of the ends on. At most `most`
-    /// elements are looked at.
+    /// Iterates over the indexes of elements equal to `text`, from one end, examining at most
+    /// `limit` elements.
     pub fn positions(&self, text: &[u8], from: End, most: usize) -> impl Iterator<Item = usize> {
         let element = Encoded::of(text);
         let (forwards, backwards) = match from {
@@ -278,7 +274,6 @@ impl List {
         equal.map(move |(step, _)| if from == End::Front { step } else { last - step })
     }
 
-    /// The form it has.
     pub fn encoding(&self) -> Encoding {
         match &self.form {
             Form::Packed(_) => Encoding::Listpack,
@@ -286,7 +281,7 @@ impl List {
         }
     }
 
-    /// How many bytes of memory it takes, about.
+    /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.form {
             Form::Packed(chunk) => chunk.heap_bytes(),
@@ -295,7 +290,6 @@ impl List {
         size_of::<List>() + heap
     }
 
-    /// How many allocations it consists of.
     pub fn pieces(&self) -> usize {
         match &self.form {
             Form::Packed(_) => 1,
@@ -303,7 +297,7 @@ impl List {
         }
     }
 
-    /// How many bytes the elements with their sizes take.
+    /// Returns the encoded size of all elements, including their trailing sizes.
     pub fn byte_len(&self) -> usize {
         match &self.form {
             Form::Packed(chunk) => chunk.byte_len(),

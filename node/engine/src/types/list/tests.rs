@@ -1,4 +1,4 @@
-//! The list against a vector.
+//! Model tests of the list against a vector.
 
 use alloc::format;
 use alloc::vec::Vec;

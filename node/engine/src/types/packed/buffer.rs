@@ -1,10 +1,9 @@
-//! Byte buffers that grow and shrink by little, because there may be millions of them.
+//! Byte buffers that grow and shrink in small steps, because there may be millions of them.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// Makes room for `extra` more bytes, as many as an allocation for them has anyway, instead of the
-/// doubling of `Vec`.
+/// Reserves `extra` more bytes, rounding up to the allocator's size class instead of doubling.
 #[inline]
 pub(in crate::types) fn reserve(bytes: &mut Vec<u8>, extra: usize) {
     let needed = bytes.len() + extra;
@@ -13,22 +12,21 @@ pub(in crate::types) fn reserve(bytes: &mut Vec<u8>, extra: usize) {
     }
 }
 
-/// The size of the allocation that an allocator makes for so many bytes: there are four sizes
-/// between a power of two and the next, so growing from one to the next costs a constant share.
+/// Rounds up to an allocator size class. There are four per power of two, so growth is still
+/// geometric.
 const fn size_class(bytes: usize) -> usize {
     let step = bytes.next_power_of_two() / 8;
     bytes.next_multiple_of(if step < 8 { 8 } else { step })
 }
 
-/// Gives memory back if more than half of it, and more than a little, is unused.
+/// Releases memory if well over half of the capacity is unused.
 pub(in crate::types) fn shrink(bytes: &mut Vec<u8>) {
     if bytes.capacity() > 2 * bytes.len() + 64 {
         bytes.shrink_to(bytes.len() + bytes.len() / 8);
     }
 }
 
-/// Makes the bytes at `range` become `len` bytes long, and returns them to be written; what
-/// follows moves.
+/// Resizes `range` to `len` bytes, shifting the following bytes, and returns it for writing.
 pub(in crate::types) fn resize_range(
     bytes: &mut Vec<u8>,
     range: Range<usize>,

@@ -1,4 +1,4 @@
-//! How one element looks in memory: a header that tells kind and length, then the payload.
+//! The in-memory encoding of one element: a header with its kind and length, then the payload.
 //!
 //! ```text
 //! 0xxxxxxx                     integer 0 … 127
@@ -9,10 +9,11 @@
 //! 11110001 i16 │ 11110010 i24 │ 11110011 i32 │ 11110100 i64      (little-endian)
 //! ```
 //!
-//! These are the encodings of a Redis listpack, so that a snapshot can pass compact collections on
-//! without looking at them twice, and so that size limits mean the same number of bytes. Text that
-//! is an integer in canonical form is always stored as an integer; hence equal elements have equal
-//! encodings, and comparing encoded bytes compares elements.
+//! These are Redis's listpack encodings, so snapshots can copy compact collections without
+//! re-encoding, and size limits mean the same number of bytes as in Redis. Text that is a canonical
+//! integer is always stored as an integer. Equal elements therefore have equal encodings and can be
+//! compared as bytes.
+//!
 //! Source: <https://github.com/antirez/listpack/blob/master/listpack.md>.
 
 use alloc::vec::Vec;
@@ -43,7 +44,7 @@ impl<'a> Element<'a> {
     }
 
     /// The length of the text in bytes.
-    #[allow(clippy::len_without_is_empty, reason = "nobody asks whether a text is empty")]
+    #[allow(clippy::len_without_is_empty, reason = "no caller tests for an empty element")]
     pub fn len(self) -> usize {
         self.with_bytes(<[u8]>::len)
     }
@@ -54,8 +55,8 @@ impl<'a> Element<'a> {
     }
 }
 
-/// An element ready to be written or compared: its header, with the digits of an integer, and the
-/// bytes behind it.
+/// An encoded element, ready to be written or compared: a header (which contains an integer's
+/// value) and the string bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Encoded<'a> {
     head: [u8; 9],
@@ -84,7 +85,7 @@ impl<'a> Encoded<'a> {
             len @ 0..64 => Self::with(&[0x80 | len as u8], bytes),
             len @ 64..4096 => Self::with(&[0xe0 | (len >> 8) as u8, len as u8], bytes),
             len => {
-                let len = u32::try_from(len).expect("the protocol cannot carry 4 GiB");
+                let len = u32::try_from(len).expect("a bulk string is shorter than 4 GiB");
                 let [a, b, c, d] = len.to_le_bytes();
                 Self::with(&[0xf0, a, b, c, d], bytes)
             }
@@ -112,19 +113,19 @@ impl<'a> Encoded<'a> {
         Encoded { head, head_len: start.len() as u8, tail }
     }
 
-    /// The header and the bytes behind it, to be written one after the other.
+    /// Returns the header and the string bytes.
     #[inline]
     pub fn parts(&self) -> (&[u8], &'a [u8]) {
         (&self.head[..usize::from(self.head_len)], self.tail)
     }
 
-    /// How many bytes the encoding takes.
+    /// Returns the encoded size in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         usize::from(self.head_len) + self.tail.len()
     }
 
-    /// Writes the encoding over the first bytes of `place`.
+    /// Writes the encoding to the start of `buf`.
     #[inline]
     pub fn write(&self, place: &mut [u8]) {
         let (head, tail) = self.parts();
@@ -140,7 +141,7 @@ impl<'a> Encoded<'a> {
         out.extend_from_slice(tail);
     }
 
-    /// Whether the element encoded at the beginning of `place` is this one.
+    /// Returns whether `buf` starts with this element.
     #[inline]
     pub fn begins(&self, place: &[u8]) -> bool {
         let (head, tail) = self.parts();
@@ -149,9 +150,8 @@ impl<'a> Encoded<'a> {
     }
 }
 
-/// How many bytes the size of an element takes behind it, in a form to be read backwards. The limits
-/// are those of a Redis listpack, which give the largest sizes of two, three and four bytes one byte
-/// more than they need.
+/// Returns the length of the trailing size field for an element of `size` bytes. The thresholds are
+/// Redis's, which use one extra byte for the largest size of each width from two to four bytes.
 #[inline]
 pub(crate) const fn trailer_len(size: usize) -> usize {
     match size {
@@ -163,7 +163,7 @@ pub(crate) const fn trailer_len(size: usize) -> usize {
     }
 }
 
-/// How many bytes the element at the beginning of `place` takes.
+/// Returns the encoded size of the element at the start of `buf`.
 #[inline]
 pub(in crate::types) fn size_of_first(place: &[u8]) -> usize {
     match SIZES[usize::from(place[0])] {
@@ -172,20 +172,20 @@ pub(in crate::types) fn size_of_first(place: &[u8]) -> usize {
     }
 }
 
-/// How many bytes an element with this first byte takes, if that tells it.
+/// Returns the encoded size of an element, if its first byte determines it.
 #[inline]
 pub(super) fn size_by_head(head: u8) -> Option<usize> {
     Some(SIZES[usize::from(head)]).filter(|size| *size > 0).map(usize::from)
 }
 
-/// How many bytes the element at the beginning of `place` takes with its size behind it.
+/// Like [`size_of_first`], but includes the trailing size field.
 #[inline]
 pub(crate) fn packed_size(place: &[u8]) -> usize {
     let size = size_of_first(place);
     size + trailer_len(size)
 }
 
-/// The size of an element by its first byte; 0 if that byte does not tell.
+/// The encoded size of an element by its first byte, or 0 if that does not determine it.
 const SIZES: [u8; 256] = {
     let mut sizes = [0; 256];
     let mut head = 0;
@@ -209,11 +209,11 @@ fn size_of_long(place: &[u8]) -> usize {
     match place[0] {
         head @ 0xe0..0xf0 => 2 + (usize::from(head & 0x0f) << 8 | usize::from(place[1])),
         0xf0 => 5 + little_endian(&place[1..5]) as usize,
-        head => unreachable!("{head:#x} begins no element"),
+        head => unreachable!("invalid element header {head:#x}"),
     }
 }
 
-/// The element at the beginning of `place`, and how many bytes it takes.
+/// Decodes the element at the start of `buf` and returns it with its encoded size.
 #[inline]
 pub(in crate::types) fn first(place: &[u8]) -> (Element<'_>, usize) {
     let size = size_of_first(place);

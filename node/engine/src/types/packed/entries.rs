@@ -1,4 +1,4 @@
-//! A short sequence of entries in one buffer: the compact form of hashes and sets.
+//! A short sequence of entries in one buffer: the compact encoding of hashes and sets.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -8,52 +8,51 @@ use super::element::{self, Element, Encoded};
 use super::search;
 use crate::keyspace::prefetch;
 
-/// Entries of `WORDS` elements each, one behind the other; the first element of an entry is its
-/// key. Everything is a walk over the buffer, which is why it has to stay short.
+/// Consecutive entries of `WIDTH` elements each, of which the first is the key. All operations scan
+/// the buffer, so it must stay short.
 #[derive(Clone, Debug, Default)]
-pub(in crate::types) struct Entries<const WORDS: usize> {
+pub(in crate::types) struct Entries<const WIDTH: usize> {
     bytes: Vec<u8>,
     count: u32,
 }
 
-impl<const WORDS: usize> Entries<WORDS> {
-    /// How many entries there are.
+impl<const WIDTH: usize> Entries<WIDTH> {
     #[inline]
     pub fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// How many bytes of memory the buffer takes.
+    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// Where the entry with this key is.
+    /// Returns the byte range of the entry with this key.
     #[inline]
     pub fn find(&self, key: &Encoded<'_>) -> Option<Range<usize>> {
-        search::find::<WORDS>(&self.bytes, key)
+        search::find::<WIDTH>(&self.bytes, key)
     }
 
     /// The elements of an entry that [`Entries::find`] found.
     #[inline]
-    pub fn at(&self, range: Range<usize>) -> [Element<'_>; WORDS] {
+    pub fn at(&self, range: Range<usize>) -> [Element<'_>; WIDTH] {
         words(&self.bytes[range])
     }
 
-    /// Asks for the beginning of the buffer; the processor follows a walk through it by itself.
+    /// Prefetches the start of the buffer. The hardware prefetcher follows a linear scan from
+    /// there.
     #[inline]
     pub fn prefetch(&self) {
         prefetch(self.bytes.as_ptr());
     }
 
-    /// Makes room for so many more bytes.
     pub fn reserve(&mut self, bytes: usize) {
         buffer::reserve(&mut self.bytes, bytes);
     }
 
-    /// Appends an entry whose key is not there yet.
+    /// Appends an entry. Its key must not exist.
     #[inline]
-    pub fn push(&mut self, entry: &[Encoded<'_>; WORDS]) {
+    pub fn push(&mut self, entry: &[Encoded<'_>; WIDTH]) {
         buffer::reserve(&mut self.bytes, entry.iter().map(Encoded::len).sum());
         for word in entry {
             word.append(&mut self.bytes);
@@ -61,13 +60,13 @@ impl<const WORDS: usize> Entries<WORDS> {
         self.count += 1;
     }
 
-    /// How many bytes the entries take, which is where another one would begin.
+    /// Returns the encoded size of all entries.
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Adds an entry whose key is not there yet, in front of the one that begins at byte `at`.
-    pub fn insert(&mut self, at: usize, entry: &[Encoded<'_>; WORDS]) {
+    /// Inserts an entry at byte offset `at`. Its key must not exist.
+    pub fn insert(&mut self, at: usize, entry: &[Encoded<'_>; WIDTH]) {
         let size = entry.iter().map(Encoded::len).sum();
         let mut place = buffer::resize_range(&mut self.bytes, at..at, size);
         for word in entry {
@@ -77,7 +76,7 @@ impl<const WORDS: usize> Entries<WORDS> {
         self.count += 1;
     }
 
-    /// Removes an entry that [`Entries::find`] found; those behind it close the gap.
+    /// Removes an entry that [`Entries::find`] found, preserving the order of the others.
     pub fn remove(&mut self, range: Range<usize>) {
         buffer::resize_range(&mut self.bytes, range, 0);
         self.count -= 1;
@@ -95,7 +94,7 @@ impl<const WORDS: usize> Entries<WORDS> {
         let size = range.len();
         let mut last = range.end;
         while last < self.bytes.len() {
-            let end = last + entry_size::<WORDS>(&self.bytes[last..]);
+            let end = last + entry_size::<WIDTH>(&self.bytes[last..]);
             if end == self.bytes.len() {
                 break;
             }
@@ -108,44 +107,44 @@ impl<const WORDS: usize> Entries<WORDS> {
         self.count -= 1;
     }
 
-    /// Where the entry at this index is.
+    /// Returns the byte range of the entry at `index`.
     pub fn range_of(&self, index: usize) -> Range<usize> {
         let mut start = 0;
         for _ in 0..index {
-            start += entry_size::<WORDS>(&self.bytes[start..]);
+            start += entry_size::<WIDTH>(&self.bytes[start..]);
         }
-        start..start + entry_size::<WORDS>(&self.bytes[start..])
+        start..start + entry_size::<WIDTH>(&self.bytes[start..])
     }
 
     /// All entries in order.
-    pub fn iter(&self) -> Iter<'_, WORDS> {
+    pub fn iter(&self) -> Iter<'_, WIDTH> {
         Iter { rest: &self.bytes }
     }
 }
 
-/// Walks over the entries of a buffer.
+/// Iterates over the entries of a buffer.
 #[derive(Clone, Debug)]
-pub(in crate::types) struct Iter<'a, const WORDS: usize> {
+pub(in crate::types) struct Iter<'a, const WIDTH: usize> {
     rest: &'a [u8],
 }
 
-impl<'a, const WORDS: usize> Iterator for Iter<'a, WORDS> {
-    type Item = [Element<'a>; WORDS];
+impl<'a, const WIDTH: usize> Iterator for Iter<'a, WIDTH> {
+    type Item = [Element<'a>; WIDTH];
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
         }
-        let (entry, rest) = self.rest.split_at(entry_size::<WORDS>(self.rest));
+        let (entry, rest) = self.rest.split_at(entry_size::<WIDTH>(self.rest));
         self.rest = rest;
         Some(words(entry))
     }
 }
 
-/// The elements of one entry.
+/// Decodes the elements of one entry.
 #[inline]
-pub(in crate::types) fn words<const WORDS: usize>(mut entry: &[u8]) -> [Element<'_>; WORDS] {
+pub(in crate::types) fn words<const WIDTH: usize>(mut entry: &[u8]) -> [Element<'_>; WIDTH] {
     core::array::from_fn(|_| {
         let (element, size) = element::first(entry);
         entry = &entry[size..];
@@ -154,6 +153,6 @@ pub(in crate::types) fn words<const WORDS: usize>(mut entry: &[u8]) -> [Element<
 }
 
 #[inline]
-pub(super) fn entry_size<const WORDS: usize>(place: &[u8]) -> usize {
-    (0..WORDS).fold(0, |at, _| at + element::size_of_first(&place[at..]))
+pub(super) fn entry_size<const WIDTH: usize>(place: &[u8]) -> usize {
+    (0..WIDTH).fold(0, |at, _| at + element::size_of_first(&place[at..]))
 }

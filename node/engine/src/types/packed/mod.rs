@@ -1,5 +1,5 @@
-//! Elements packed into byte buffers: what small collections, list nodes and table records are
-//! made of.
+//! Elements packed into byte buffers, the building block of small collections, list nodes and table
+//! records.
 
 pub(in crate::types) mod buffer;
 pub(in crate::types) mod element;

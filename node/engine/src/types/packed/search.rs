@@ -1,23 +1,23 @@
-//! Looking for a key among packed entries.
+//! Linear search for a key among packed entries.
 //!
-//! Where an entry ends is only known when the headers of its elements have been read, so a plain walk
-//! waits for the memory at every step. But entries that follow each other mostly have the same
-//! *shape*: elements of the same kinds and lengths. Within a run of one shape the next entry begins
-//! at a known distance; its headers only have to confirm it, and the processor goes on meanwhile.
+//! The end of an entry is known only after its element headers are read, so a naive scan has a load
+//! dependency at every step. Consecutive entries usually have the same *shape*: elements of the
+//! same kinds and lengths. Within such a run the scan uses a fixed stride and only verifies the
+//! headers, which lets the CPU run ahead.
 
 use core::ops::Range;
 
 use super::element::{self, Encoded};
 use super::entries::entry_size;
 
-/// Where the entry with this key is, in a buffer of entries of `WORDS` elements each.
-pub(super) fn find<const WORDS: usize>(bytes: &[u8], key: &Encoded<'_>) -> Option<Range<usize>> {
+/// Returns the byte range of the entry with this key, among entries of `WIDTH` elements each.
+pub(super) fn find<const WIDTH: usize>(bytes: &[u8], key: &Encoded<'_>) -> Option<Range<usize>> {
     let needle = Needle::new(key);
     let mut at = 0;
     while at < bytes.len() {
         let rest = &bytes[at..];
-        let Some(shape) = Shape::<WORDS>::of(rest) else {
-            let end = at + entry_size::<WORDS>(rest);
+        let Some(shape) = Shape::<WIDTH>::of(rest) else {
+            let end = at + entry_size::<WIDTH>(rest);
             if key.begins(rest) {
                 return Some(at..end);
             }
@@ -39,19 +39,20 @@ pub(super) fn find<const WORDS: usize>(bytes: &[u8], key: &Encoded<'_>) -> Optio
     None
 }
 
-/// The first bytes of an entry's elements, and where they are.
-struct Shape<const WORDS: usize> {
-    heads: [u8; WORDS],
-    offsets: [usize; WORDS],
+/// The header bytes of an entry's elements, and their offsets.
+struct Shape<const WIDTH: usize> {
+    heads: [u8; WIDTH],
+    offsets: [usize; WIDTH],
     size: usize,
 }
 
-impl<const WORDS: usize> Shape<WORDS> {
-    /// The shape of the first entry; `None` if the first byte of an element does not tell its size.
+impl<const WIDTH: usize> Shape<WIDTH> {
+    /// Returns the shape of the first entry, or `None` if a header byte does not determine its
+    /// element's size.
     #[inline]
     fn of(bytes: &[u8]) -> Option<Self> {
-        let mut shape = Shape { heads: [0; WORDS], offsets: [0; WORDS], size: 0 };
-        for word in 0..WORDS {
+        let mut shape = Shape { heads: [0; WIDTH], offsets: [0; WIDTH], size: 0 };
+        for word in 0..WIDTH {
             let head = bytes[shape.size];
             shape.heads[word] = head;
             shape.offsets[word] = shape.size;
@@ -62,12 +63,11 @@ impl<const WORDS: usize> Shape<WORDS> {
 
     #[inline]
     fn is_that_of(&self, entry: &[u8]) -> bool {
-        (0..WORDS).all(|word| entry[self.offsets[word]] == self.heads[word])
+        (0..WIDTH).all(|word| entry[self.offsets[word]] == self.heads[word])
     }
 }
 
-/// Eight bytes of an encoded key, its last ones, by which it is told from most others. Keys often
-/// begin alike.
+/// A prefilter made of the last eight bytes of an encoded key, because keys often share a prefix.
 struct Needle {
     head: u8,
     offset: usize,
@@ -93,12 +93,12 @@ impl Needle {
         Needle { head: head[0], offset, word: u64::from_le_bytes(word), mask }
     }
 
-    /// Whether these bytes can begin with the key.
+    /// Returns false if `bytes` cannot start with the key.
     #[inline]
     fn may_begin(&self, bytes: &[u8]) -> bool {
         match bytes.get(self.offset..).and_then(<[u8]>::first_chunk) {
             Some(word) => u64::from_le_bytes(*word) & self.mask == self.word,
-            // So near the end of the buffer that it is as well to compare.
+            // Too close to the end of the buffer to load a word, so do the full comparison.
             None => true,
         }
     }

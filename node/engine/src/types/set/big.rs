@@ -1,4 +1,4 @@
-//! The form of a big set, and of any set of which members expire.
+//! The table representation, used for large sets and for any set with member TTLs.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -7,14 +7,13 @@ use crate::types::encoding::Encoding;
 use crate::types::hash::Deadlines;
 use crate::types::table::Table;
 
-/// A table of members, and when they expire.
+/// A table of members and their expiration times.
 #[derive(Clone, Debug)]
 pub(super) struct Big {
-    /// The members.
     pub table: Table<1>,
-    /// [`Encoding::Intset`] for integers that are too many to be swept.
+    /// The reported encoding: [`Encoding::Intset`] for an intset too large for linear search.
     pub encoding: Encoding,
-    /// Most sets have none.
+    /// Present only if a member has a TTL.
     deadlines: Option<Box<Deadlines>>,
 }
 
@@ -24,23 +23,23 @@ impl Big {
         Big { table: Table::new(seed), encoding, deadlines: None }
     }
 
-    /// A copy that can be read in its order: see [`super::Set::image`].
+    /// See [`super::Set::snapshot_copy`].
     pub fn image(&self) -> Self {
         let deadlines = self.deadlines.as_ref().map(|deadlines| Box::new(deadlines.image()));
         Big { table: self.table.image(), deadlines, ..*self }
     }
 
-    /// Whether members expire.
+    /// Returns whether any member has a TTL.
     pub fn is_timed(&self) -> bool {
         self.deadlines.is_some()
     }
 
-    /// When a member expires.
+    /// Returns the expiration time of the member at index `at`.
     pub fn deadline_ms(&self, at: usize) -> Option<u64> {
         self.deadlines.as_ref()?.of(at)
     }
 
-    /// Sets or clears the deadline of a member.
+    /// Sets or clears the expiration time of the member at index `at`.
     pub fn set_deadline(&mut self, at: usize, deadline_ms: Option<u64>) {
         if deadline_ms.is_some() || self.is_timed() {
             self.deadlines.get_or_insert_default().set(at, deadline_ms);
@@ -57,13 +56,13 @@ impl Big {
         self.table.swap_remove(at);
     }
 
-    /// The member whose deadline comes first, if it has come.
+    /// Returns the member with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
         let [member] = self.table.get(self.deadlines.as_ref()?.first_expired(now_ms)?);
         Some(member.to_vec())
     }
 
-    /// Removes up to `most` members whose deadlines have come, the earliest first; returns how many.
+    /// Removes up to `limit` expired members, earliest first, and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize {
         let mut removed = 0;
         while removed < most
@@ -75,22 +74,21 @@ impl Big {
         removed
     }
 
-    /// How many members have deadlines that have come.
+    /// Counts the expired members.
     pub fn expired(&self, now_ms: u64) -> usize {
         self.deadlines.as_ref().map_or(0, |deadlines| deadlines.expired(now_ms, usize::MAX))
     }
 
-    /// The earliest deadline.
     pub fn earliest_ms(&self) -> Option<u64> {
         self.deadlines.as_ref()?.earliest_ms()
     }
 
-    /// How many allocations it consists of, about.
+    /// Estimates the number of allocations.
     pub fn pieces(&self) -> usize {
         self.table.pieces() + self.deadlines.as_ref().map_or(0, |deadlines| deadlines.pieces())
     }
 
-    /// How many bytes of memory it takes, about.
+    /// Estimates the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let deadlines = self.deadlines.as_ref();
         let deadlines = deadlines.map_or(0, |all| size_of::<Deadlines>() + all.heap_bytes());

@@ -1,11 +1,10 @@
 //! Integers in insertion order, in the narrowest width that holds all that were ever added.
 //!
-//! Membership is a sweep over the whole vector, which the compiler turns into wide comparisons; so
-//! the vector has to stay short.
+//! Lookup is a linear scan that the compiler vectorizes, so the vector must stay short.
 
 use alloc::vec::Vec;
 
-/// A short sequence of different integers.
+/// A short sequence of distinct integers.
 #[derive(Clone, Debug)]
 pub(super) enum Integers {
     /// Two bytes each.
@@ -35,25 +34,22 @@ impl Default for Integers {
 
 #[expect(clippy::useless_conversion, reason = "the same code serves all widths")]
 impl Integers {
-    /// How many there are.
     #[inline]
     pub fn len(&self) -> usize {
         with!(self, vector => vector.len())
     }
 
-    /// The integer at an index of the order.
     #[inline]
     pub fn get(&self, index: usize) -> i64 {
         with!(self, vector => vector[index].into())
     }
 
-    /// Whether an integer is among them.
     #[inline]
     pub fn contains(&self, value: i64) -> bool {
         with!(self, vector => value.try_into().is_ok_and(|value| vector.contains(&value)))
     }
 
-    /// Where an integer is.
+    /// Returns the index of `value`.
     pub fn find(&self, value: i64) -> Option<usize> {
         with!(self, vector => {
             let value = value.try_into().ok()?;
@@ -61,14 +57,14 @@ impl Integers {
         })
     }
 
-    /// Appends an integer that is not there yet.
+    /// Appends an integer that must not be present.
     pub fn push(&mut self, value: i64) {
         self.widen_for(value);
         with!(self, vector => {
             if vector.len() == vector.capacity() {
                 vector.reserve_exact(vector.len() / 8 + 4);
             }
-            vector.push(value.try_into().expect("widened for it"));
+            vector.push(value.try_into().expect("the vector was widened for this value"));
         });
     }
 
@@ -87,7 +83,7 @@ impl Integers {
         (0..self.len()).map(|index| self.get(index))
     }
 
-    /// How many bytes of memory the vector takes.
+    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         with!(self, vector => vector.capacity() * size_of_val(&vector.first().copied().unwrap_or(0)))
     }

@@ -1,4 +1,4 @@
-//! What of a set can be seen at some time.
+//! A view of the unexpired members of a set.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -19,12 +19,10 @@ impl<'a> Members<'a> {
         Members { set, now_ms }
     }
 
-    /// The set itself.
     pub fn set(self) -> &'a Set {
         self.set
     }
 
-    /// How many there are.
     #[inline]
     pub fn len(self) -> usize {
         self.set.len() - self.timed().map_or(0, |big| big.expired(self.now_ms))
@@ -35,13 +33,11 @@ impl<'a> Members<'a> {
         self.len() == 0
     }
 
-    /// Whether this is one of them.
     #[inline]
     pub fn contains(self, member: &[u8]) -> bool {
         self.contains_element(Element::of(member))
     }
 
-    /// Whether this is one of them.
     #[inline]
     pub fn contains_element(self, member: Element<'_>) -> bool {
         match self.timed() {
@@ -50,7 +46,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// When a member expires; the outer `None` if there is no such member.
+    /// Returns a member's expiration time. The outer `None` means it is missing or expired.
     pub fn deadline_ms(self, member: Element<'_>) -> Option<Option<u64>> {
         let Some(big) = self.timed() else {
             return self.set.contains_element(member).then_some(None);
@@ -59,25 +55,24 @@ impl<'a> Members<'a> {
         self.is_live(big, at).then(|| big.deadline_ms(at))
     }
 
-    /// Whether this is one of them and has a deadline.
+    /// Returns whether `member` is present and has a TTL.
     pub fn expires(self, member: &[u8]) -> bool {
         self.deadline_ms(Element::of(member)).flatten().is_some()
     }
 
-    /// All of them in order.
     pub fn iter(self) -> impl Iterator<Item = Element<'a>> {
         let gaps = self.gaps();
         let live = move |at| gaps.is_none_or(|big| self.is_live(big, at));
         self.set.iter().enumerate().filter(move |(at, _)| live(*at)).map(|(_, member)| member)
     }
 
-    /// Those at some places of the set's order, where expired ones leave gaps.
+    /// Iterates over a range of storage positions, skipping expired members.
     pub fn between(self, places: Range<usize>) -> impl Iterator<Item = Element<'a>> {
         let gaps = self.gaps();
         self.set.members_at(places.filter(move |at| gaps.is_none_or(|big| self.is_live(big, *at))))
     }
 
-    /// Those with these numbers, each below [`Members::len`], in any order.
+    /// Returns the members at the given indexes, each of which must be below [`Members::len`].
     pub fn at(
         self,
         numbers: impl Iterator<Item = usize> + 'a,
@@ -89,7 +84,7 @@ impl<'a> Members<'a> {
         self.set.members_at(numbers.map(move |nth| places.get(nth).copied().unwrap_or(nth)))
     }
 
-    /// The table, if members expire.
+    /// Returns the table if any member has a TTL.
     #[inline]
     fn timed(self) -> Option<&'a Big> {
         match &self.set.form {
@@ -98,7 +93,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// The table, if members have expired.
+    /// Returns the table if any member has expired.
     fn gaps(self) -> Option<&'a Big> {
         self.timed().filter(|big| big.earliest_ms().is_some_and(|at_ms| at_ms <= self.now_ms))
     }

@@ -1,12 +1,12 @@
-//! The set: members in insertion order.
+//! The set type: unique members in insertion order.
 //!
-//! A short set of integers is a vector of them, another short set one buffer of packed members,
-//! both searched from the front; a longer one is a [`Table`]. All three keep the same order: a new
-//! member comes last, and a removed one is replaced by the last. So the order is a function of the
-//! history alone, and a set that is rebuilt by inserting in iteration order has it too.
+//! A small set of integers is a vector, and any other small set is one buffer of packed members;
+//! both are searched linearly. A larger set is a [`Table`](super::table::Table). All three keep the
+//! same order: a new member is appended, and a removed one is replaced by the last. The order
+//! therefore depends only on the history, and inserting in iteration order reproduces it.
 //!
-//! A set of which members expire is a table, however short it is, with their deadlines beside it: so
-//! all others pay nothing. The set knows no time: whoever asks for [`Members`] says what time it is.
+//! A set with member TTLs is always a table plus an expiry index, so other sets pay nothing for the
+//! feature. The set has no clock; callers pass the time to [`Set::at`].
 
 mod big;
 mod integers;
@@ -27,11 +27,11 @@ use crate::settings::Settings;
 
 pub use members::Members;
 
-/// The most integers that are searched one by one. Whoever configures larger integer sets gets
-/// them, under the name that Redis gives them, but in a table.
+/// Maximum number of integers that are searched linearly. If the configuration allows larger
+/// intsets, they are stored in a table but still reported as `intset`.
 const SWEPT_MAX: usize = 1024;
 
-/// When a set changes its form, and how its members are hashed in a table.
+/// The encoding thresholds, and the hash seed for the table encoding.
 #[derive(Clone, Copy, Debug)]
 pub struct SetLimits {
     integers_max: usize,
@@ -41,7 +41,6 @@ pub struct SetLimits {
 }
 
 impl SetLimits {
-    /// The limits that the shard's settings give, and the seed that it hashes with.
     pub fn new(settings: &Settings, hasher: &KeyHasher) -> Self {
         SetLimits {
             integers_max: settings.set_intset_entries as usize,
@@ -72,8 +71,8 @@ impl Default for Set {
 }
 
 impl Set {
-    /// A copy for whoever reads it in its order: it can neither be searched for members nor changed. It
-    /// shares what it can with the original, so that it takes little time however big that is.
+    /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
+    /// size, but it supports only iteration, not lookup or modification.
     #[must_use]
     pub fn image(&self) -> Set {
         let form = match &self.form {
@@ -83,7 +82,7 @@ impl Set {
         Set { form }
     }
 
-    /// How many members it has, expired ones included.
+    /// Returns the number of members, including expired ones.
     #[inline]
     pub fn len(&self) -> usize {
         match &self.form {
@@ -93,25 +92,23 @@ impl Set {
         }
     }
 
-    /// Whether it holds nothing.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What can be seen of it at a time.
+    /// Returns a view of the members that have not expired at `now_ms`.
     #[inline]
     pub fn at(&self, now_ms: u64) -> Members<'_> {
         Members::new(self, now_ms)
     }
 
-    /// Whether this is a member.
+    /// Returns whether `member` is stored, expired or not.
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         self.contains_element(Element::of(member))
     }
 
-    /// Whether this is a member.
     #[inline]
     pub fn contains_element(&self, member: Element<'_>) -> bool {
         match &self.form {
@@ -124,8 +121,8 @@ impl Set {
         }
     }
 
-    /// The member at an index of the order, which is below `len()`. A compact set is
-    /// walked; to look at many indexes, use [`Set::members_at`].
+    /// Returns the member at `index`, which must be below `len()`. This scans a compact set, so use
+    /// [`Set::members_at`] for many indexes.
     pub fn member(&self, index: usize) -> Element<'_> {
         let [member] = match &self.form {
             Form::Integers(integers) => [Element::Integer(integers.get(index))],
@@ -164,7 +161,7 @@ impl Set {
         let encoded = Encoded::new(member);
         match &mut self.form {
             Form::Integers(integers) => {
-                let Element::Integer(value) = member else { unreachable!("room was made") };
+                let Element::Integer(value) = member else { unreachable!("the set was converted for a non-integer member") };
                 integers.push(value);
             }
             Form::Compact(entries) => entries.push(&[encoded]),
@@ -173,8 +170,8 @@ impl Set {
         true
     }
 
-    /// Adds a member behind all others; false if it is there already, which only a set that is not
-    /// packed notices.
+    /// Appends a member, for loading. Returns false for a duplicate, which a listpack does not
+    /// detect.
     pub fn append(&mut self, member: Element<'_>, limits: &SetLimits) -> bool {
         if let Form::Compact(entries) = &mut self.form {
             entries.push(&[Encoded::new(member)]);
@@ -183,7 +180,7 @@ impl Set {
         self.insert(member, limits)
     }
 
-    /// Makes room in a set without members for so many of them, with so many bytes.
+    /// Preallocates an empty set for `members` members (table) or `bytes` bytes (listpack).
     pub fn reserve(&mut self, members: usize, bytes: usize) {
         match &mut self.form {
             Form::Integers(_) => {}
@@ -192,7 +189,7 @@ impl Set {
         }
     }
 
-    /// Removes a member; false if it was none. The last member takes its place in the order.
+    /// Removes a member and returns whether it existed. The last member takes its position.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         let member = Element::of(member);
         match &mut self.form {
@@ -222,13 +219,13 @@ impl Set {
         }
     }
 
-    /// Whether members of it expire.
+    /// Returns whether any member has a TTL.
     #[inline]
     pub fn is_timed(&self) -> bool {
         matches!(&self.form, Form::Table(big) if big.is_timed())
     }
 
-    /// When the first of its members expires.
+    /// Returns the earliest expiration time of any member.
     #[inline]
     pub fn earliest_ms(&self) -> Option<u64> {
         match &self.form {
@@ -237,7 +234,7 @@ impl Set {
         }
     }
 
-    /// Sets or clears the deadline of a member that is there.
+    /// Sets or clears the expiration time of an existing member.
     pub fn set_deadline(&mut self, member: &[u8], deadline_ms: Option<u64>, seed: [u8; 16]) {
         if deadline_ms.is_some() {
             self.make_table(Encoding::Hashtable, seed);
@@ -249,19 +246,19 @@ impl Set {
         }
     }
 
-    /// Removes a member if its deadline has come; true if it had.
+    /// Removes a member if it has expired, and returns whether it did.
     pub fn remove_if_expired(&mut self, member: &[u8], now_ms: u64) -> bool {
         let is_gone = self.is_timed() && self.contains(member) && !self.at(now_ms).contains(member);
         is_gone && self.remove(member)
     }
 
-    /// The member whose deadline comes first, if it has come.
+    /// Returns the member with the earliest expiration time, if it has expired.
     pub fn first_expired(&self, now_ms: u64) -> Option<Vec<u8>> {
         let Form::Table(big) = &self.form else { return None };
         big.first_expired(now_ms)
     }
 
-    /// Removes up to `most` members whose deadlines have come, the earliest first; returns how many.
+    /// Removes up to `limit` expired members, earliest first, and returns their number.
     pub fn remove_expired(&mut self, now_ms: u64, most: usize) -> usize {
         match &mut self.form {
             Form::Table(big) => big.remove_expired(now_ms, most),
@@ -269,7 +266,7 @@ impl Set {
         }
     }
 
-    /// The member at an index of the order, expired or not, and its deadline.
+    /// Returns the member at index `at`, expired or not, and its expiration time.
     pub fn record(&self, at: usize) -> (Element<'_>, Option<u64>) {
         match &self.form {
             Form::Table(big) => (self.member(at), big.deadline_ms(at)),
@@ -277,7 +274,7 @@ impl Set {
         }
     }
 
-    /// All of them in order.
+    /// Iterates over all members with their expiration times.
     pub fn records(&self) -> impl Iterator<Item = (Element<'_>, Option<u64>)> {
         (0..self.len()).map(|at| self.record(at))
     }
@@ -295,7 +292,6 @@ impl Set {
         integers.chain(compact.chain(table).map(|[member]| member))
     }
 
-    /// The form it has.
     pub fn encoding(&self) -> Encoding {
         match &self.form {
             Form::Integers(_) => Encoding::Intset,
@@ -304,8 +300,8 @@ impl Set {
         }
     }
 
-    /// Takes this form, unless it has it already or has grown beyond it. A snapshot is restored
-    /// with it, if the set had grown once and has shrunk again.
+    /// Converts to `encoding` unless the set already has it or a larger one. Used to restore a set
+    /// that outgrew the limits and shrank again.
     pub fn take_form(&mut self, encoding: Encoding, limits: &SetLimits) {
         match (encoding, self.encoding()) {
             (Encoding::Listpack, Encoding::Intset) => self.make_compact(),
@@ -314,7 +310,7 @@ impl Set {
         }
     }
 
-    /// Becomes compact again, if it has shrunk so far that its members fit.
+    /// Converts back to a listpack if the remaining members fit.
     pub fn settle(&mut self, limits: &SetLimits) {
         let fits = |member: Element<'_>| member.len() <= limits.value_bytes_max;
         if self.encoding() == Encoding::Hashtable
@@ -326,8 +322,8 @@ impl Set {
         }
     }
 
-    /// Prepares for a request that adds `added` members, some of which may be there already: one
-    /// that alone exceeds the limit of the present form goes to a table at once.
+    /// Converts to a table up front if a request adds more members than the current encoding
+    /// allows.
     pub fn expect(&mut self, first: &[u8], added: usize, limits: &SetLimits) {
         let starts_packed = self.is_empty() && matches!(Element::of(first), Element::Bytes(_));
         let most = match self.encoding() {
@@ -341,7 +337,7 @@ impl Set {
         }
     }
 
-    /// How many bytes of memory it takes, about.
+    /// Estimates the memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let heap = match &self.form {
             Form::Integers(integers) => integers.heap_bytes(),
@@ -351,7 +347,7 @@ impl Set {
         size_of::<Set>() + heap
     }
 
-    /// Asks for the memory behind the form, which is in the cache already.
+    /// Prefetches the data that `self` points to. `self` should already be cached.
     #[inline]
     pub fn prefetch(&self) {
         match &self.form {
@@ -361,8 +357,7 @@ impl Set {
         }
     }
 
-    /// Begins to fetch what a search for this member will need; what [`Set::prefetch`] asked for is
-    /// in the cache already.
+    /// Starts prefetching a lookup of `member`. Call it after [`Set::prefetch`] has taken effect.
     #[inline]
     pub(crate) fn begin_search(&self, member: &[u8]) -> Option<Search<'_>> {
         match &self.form {
@@ -371,7 +366,7 @@ impl Set {
         }
     }
 
-    /// How many allocations it consists of, about.
+    /// Estimates the number of allocations.
     pub fn pieces(&self) -> usize {
         match &self.form {
             Form::Integers(_) | Form::Compact(_) => 1,
@@ -379,7 +374,7 @@ impl Set {
         }
     }
 
-    /// Changes the form, if this new member does not fit the present one.
+    /// Converts the encoding if a new member does not fit the current one.
     fn make_room(&mut self, member: Element<'_>, limits: &SetLimits) {
         let len = self.len() + 1;
         let is_integer = matches!(member, Element::Integer(_));

@@ -1,4 +1,4 @@
-//! The set against a vector.
+//! Model tests of the set against a vector.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -147,7 +147,7 @@ fn limits_decide_the_form() {
     }
 }
 
-/// Where the limit allows more integers than are searched one by one, the name stays.
+/// An intset too large for linear search is stored in a table but keeps its reported encoding.
 #[test]
 fn many_integers_are_an_intset_in_a_table() {
     let limits = SetLimits { integers_max: 5000, ..limits() };
@@ -198,5 +198,5 @@ fn deadlines_stay_with_their_members() {
     set.remove_expired(25, usize::MAX);
     assert_eq!(set.len(), left);
     set.remove_expired(50, usize::MAX);
-    assert!(!set.is_timed(), "none of them expires any more");
+    assert!(!set.is_timed(), "no remaining member has a TTL");
 }

@@ -1,4 +1,4 @@
-//! The form of a big sorted set: its members by hash, and a tree that keeps them in order.
+//! The representation of a large sorted set: members indexed by hash, and a tree that orders them.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -7,30 +7,27 @@ use super::members::Members;
 use super::tree::{self, Node, Position, Tree};
 use crate::keyspace::KeyHasher;
 
-/// What is left of a set is packed anew if it is not more than this, and was far more once.
+/// A set that shrinks from a much larger size to at most this many members is rebuilt to release
+/// memory.
 const FEW: usize = 256;
 
-/// A big sorted set.
 #[derive(Clone, Debug)]
 pub struct Big {
-    /// The members.
     pub members: Members,
-    /// Their order.
     pub tree: Tree,
 }
 
-/// What has no use any more since members were removed.
+/// Allocations that became unused when members were removed.
 #[derive(Debug, Default)]
 pub struct Leftovers {
-    /// Parts of the order.
+    /// Removed tree nodes.
     _nodes: Vec<Node>,
-    /// What held so many more members than there are now.
+    /// The old storage, if the set was rebuilt.
     _outgrown: Option<Box<Big>>,
     pieces: usize,
 }
 
 impl Leftovers {
-    /// How many allocations they consist of, about.
     pub fn pieces(&self) -> usize {
         self.pieces
     }
@@ -42,12 +39,12 @@ impl Big {
         Box::new(Big { members: Members::new(hasher), tree: Tree::default() })
     }
 
-    /// A copy that can be read in its order: see [`super::SortedSet::image`].
+    /// See [`super::SortedSet::snapshot_copy`].
     pub fn image(&self) -> Box<Self> {
         Box::new(Big { members: self.members.image(), tree: self.tree.clone() })
     }
 
-    /// Sets the score of a member, which is added if it is not there. Returns the old score.
+    /// Inserts a member or updates its score. Returns the old score.
     pub fn insert(&mut self, position: &Position<'_>) -> Option<f64> {
         let Big { members, tree } = self;
         let Position { score, member } = *position;
@@ -75,7 +72,7 @@ impl Big {
         Some(score)
     }
 
-    /// Removes the members of ranks `first..end`, which are not all.
+    /// Removes the members of ranks `first..end`. At least one member must remain.
     pub fn remove_ranks(&mut self, first: usize, end: usize) -> Leftovers {
         let count = end - first;
         let ids: Vec<_> = self.tree.ascend(first).take(count).map(|element| element.id).collect();
@@ -87,8 +84,7 @@ impl Big {
         Leftovers { _nodes: nodes, _outgrown: outgrown, pieces }
     }
 
-    /// Makes a small set of one that was much bigger, and returns the big one with room for all who
-    /// were in it.
+    /// Rebuilds the set if it has shrunk far below its peak size, and returns the old storage.
     fn pack_few(&mut self) -> Option<Box<Big>> {
         let len = self.tree.len();
         if len > FEW || self.members.places() < 16 * FEW {
@@ -103,7 +99,7 @@ impl Big {
         Some(few)
     }
 
-    /// How many allocations it consists of, about.
+    /// Estimates the number of allocations.
     pub fn pieces(&self) -> usize {
         tree::pieces(self.tree.len()) + self.members.pieces()
     }

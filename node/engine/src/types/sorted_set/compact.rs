@@ -1,4 +1,4 @@
-//! The form of a small sorted set: one run of bytes, in order.
+//! The representation of a small sorted set: one byte buffer in sorted order.
 //!
 //! ```text
 //! ┌───────────┬────────────┬─────────┐
@@ -6,8 +6,8 @@
 //! └───────────┴────────────┴─────────┘
 //! ```
 //!
-//! The score is a little-endian double. Members longer than 255 bytes never get here: the set turns
-//! into its big form first.
+//! The score is a little-endian double. A member longer than 255 bytes converts the set to the
+//! large representation first.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -28,7 +28,6 @@ pub struct Compact {
 }
 
 impl Compact {
-    /// How many elements there are.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -50,7 +49,7 @@ impl Compact {
         self.iter().find(|(found, _)| *found == member).map(|(_, score)| score)
     }
 
-    /// Adds an element that is not there, in its place.
+    /// Inserts a new element at its sorted position.
     pub fn insert(&mut self, position: &Position<'_>) {
         let mut at = 0;
         for (member, score) in self.iter() {
@@ -61,20 +60,20 @@ impl Compact {
         }
         let tail = at..at;
         let header = position.score.to_le_bytes();
-        let length = u8::try_from(position.member.len()).expect("longer members live elsewhere");
+        let length = u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
         let element = header.into_iter().chain([length]).chain(position.member.iter().copied());
         self.bytes.splice(tail, element);
         self.len += 1;
     }
 
-    /// Makes room for members of so many bytes together.
+    /// Preallocates for `members` members of `bytes` bytes in total.
     pub fn reserve(&mut self, members: usize, bytes: usize) {
         buffer::reserve(&mut self.bytes, members * HEADER + bytes);
     }
 
-    /// Adds an element behind all others.
+    /// Appends an element that sorts last.
     pub fn append(&mut self, position: &Position<'_>) {
-        let length = u8::try_from(position.member.len()).expect("longer members live elsewhere");
+        let length = u8::try_from(position.member.len()).expect("compact members are at most 255 bytes");
         buffer::reserve(&mut self.bytes, HEADER + position.member.len());
         self.bytes.extend_from_slice(&position.score.to_le_bytes());
         self.bytes.push(length);

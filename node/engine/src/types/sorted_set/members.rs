@@ -4,14 +4,12 @@
 //! record   score, 8 bytes │ member
 //! ```
 //!
-//! The number of its record is a member's id as long as it is in the set; then the next new one gets
-//! it. The index maps a member's hash to its id. It is a directory of small tables, chosen by the high
-//! bits of the hash; a table that outgrows its bound is split in two, so that no insertion rehashes
-//! more than one small table, however big the set is.
+//! A member's ID is the index of its record, and is reused after the member is removed. The index
+//! maps a member's hash to its ID by extendible hashing: the high bits select a small table, and a
+//! full table is split in two. No insertion therefore rehashes more than one small table.
 //!
-//! A walk through the members goes by hash, which depends on the shard's seed alone: every replica
-//! sees the same order, and a walk goes on where it stopped however much the set has grown or
-//! shrunk meanwhile.
+//! `ZSCAN` iterates in hash order, which depends only on the shard's seed. Every replica has the
+//! same order, and a cursor stays valid however the set grows or shrinks.
 
 use alloc::vec::Vec;
 
@@ -24,11 +22,11 @@ use crate::types::segments::Segments;
 
 /// Bytes of a record before the member.
 const SCORE: usize = size_of::<f64>();
-/// Entries above which a table of the directory is split: what 4096 buckets hold at most, so that
-/// the halves fill theirs.
+/// A table is split at this size. It is the capacity of 4096 buckets, so the halves fill their
+/// allocations.
 const TABLE_MAX: usize = 3584;
 
-/// Stands for a member as long as it is in the set.
+/// Identifies a member while it is in the set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberId(u32);
 
@@ -42,7 +40,7 @@ pub struct Members {
     directory: Vec<u32>,
     bits: u32,
     tables: Vec<Table>,
-    /// How many entries of the index were moved.
+    /// Number of index entries moved by resizing and splitting.
     #[cfg(test)]
     moved: usize,
 }
@@ -55,7 +53,6 @@ struct Table {
 }
 
 impl Members {
-    /// No members; hashes are keyed by `hasher`.
     pub fn new(hasher: KeyHasher) -> Self {
         Members {
             hasher,
@@ -69,8 +66,8 @@ impl Members {
         }
     }
 
-    /// A copy of which members can be read, but neither found nor changed. It shares what it can with
-    /// the original, so that it takes little time however many members there are.
+    /// Returns a copy for a snapshot that shares the records and has no index, so it supports only
+    /// reading by ID.
     pub fn image(&self) -> Self {
         Members { records: self.records.clone(), ..Members::new(self.hasher.clone()) }
     }
@@ -100,7 +97,7 @@ impl Members {
         table.ids.find(in_table(hash), |id| self.bytes(*id) == bytes).copied()
     }
 
-    /// Adds a member that is not there.
+    /// Adds a member that must not be present.
     pub fn insert(&mut self, bytes: &[u8], score: f64) -> MemberId {
         let id = self.store(bytes, score);
         let hash = self.hasher.hash(bytes);
@@ -120,7 +117,7 @@ impl Members {
         id
     }
 
-    /// Removes a member, after which its id may stand for another one.
+    /// Removes a member. Its ID may be reused.
     pub fn remove(&mut self, id: MemberId) {
         let hash = hash_of(&self.hasher, &self.records, id);
         let table = self.table_of(hash);
@@ -130,23 +127,21 @@ impl Members {
         self.free.push(id);
     }
 
-    /// How the members are hashed.
     pub fn hasher(&self) -> &KeyHasher {
         &self.hasher
     }
 
-    /// For how many members there is room, or was once.
+    /// Returns the number of record slots, including free ones.
     pub fn places(&self) -> usize {
         self.records.len()
     }
 
-    /// How many allocations there are.
     pub fn pieces(&self) -> usize {
         self.records.pieces() + self.tables.len()
     }
 
-    /// At least `count` members whose hash is not below `from`, by hash, and where to go on; `None`
-    /// when that was all.
+    /// Returns at least `count` members with hashes from `from` on, in hash order, and the hash to
+    /// continue from, or `None` at the end.
     pub fn walk(&self, from: u64, count: usize) -> (Vec<MemberId>, Option<u64>) {
         let mut found = Vec::new();
         let mut from = from;
@@ -162,7 +157,7 @@ impl Members {
                 one.0.cmp(&other.0).then_with(|| self.bytes(one.1).cmp(self.bytes(other.1)))
             });
             for (at, (hash, id)) in here.iter().enumerate() {
-                // Members that a cursor cannot tell apart are never separated.
+                // Members with the same cursor prefix must be returned together.
                 let is_apart = |other: u64| (other ^ hash) >> CURSOR_LEFT_OUT != 0;
                 if found.len() >= count && (at == 0 || is_apart(here[at - 1].0)) {
                     return (found, Some(*hash));
@@ -188,7 +183,7 @@ impl Members {
             self.records.fill(id.0 as usize, [&score, bytes].concat());
             return id;
         }
-        let id = u32::try_from(self.records.len()).expect("memory ends before 4 billion members");
+        let id = u32::try_from(self.records.len()).expect("a sorted set has fewer than 2^32 members");
         self.records.push(size, |record| {
             record.extend_from_slice(&score);
             record.extend_from_slice(bytes);
@@ -238,8 +233,8 @@ fn hash_of(hasher: &KeyHasher, records: &Records, id: MemberId) -> u64 {
     hasher.hash(bytes_in(records, id))
 }
 
-/// What a table sees of a hash. A table looks at the lowest and the seven highest bits; the directory
-/// has used up the highest, so the halves change places.
+/// Rotates a hash for use inside a table. hashbrown uses the lowest and the highest seven bits, and
+/// the directory has already consumed the highest.
 fn in_table(hash: u64) -> u64 {
     hash.rotate_left(32)
 }
@@ -249,7 +244,7 @@ fn high_bits(hash: u64, bits: u32) -> usize {
     if bits == 0 { 0 } else { (hash >> (64 - bits)) as usize }
 }
 
-/// The first hash behind those that share their `bits` high bits with `hash`.
+/// Returns the first hash after those that share their `bits` high bits with `hash`.
 fn end_of(hash: u64, bits: u32) -> Option<u64> {
     if bits == 0 {
         return None;
@@ -273,7 +268,7 @@ mod tests {
             let moved = members.moved - before;
             assert!(moved <= 2 * TABLE_MAX, "{moved} entries moved for member {n}");
         }
-        assert!(members.moved > 200_000, "they are counted");
+        assert!(members.moved > 200_000, "the test observes moves");
         assert!(members.tables.len() > 200_000 / TABLE_MAX);
         for n in (0..200_000).step_by(3) {
             let name = format!("member:{n}");

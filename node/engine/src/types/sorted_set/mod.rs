@@ -1,10 +1,10 @@
 //! Sorted sets: members with scores, ordered by score and then by the bytes of the member.
 //!
-//! A small set is one run of bytes ([`compact`]); a big one is a B+tree that counts ([`tree`]) over
-//! members that are found by hash ([`members`]). Both present the same order, so nothing but
-//! `OBJECT ENCODING` and memory tells them apart.
+//! A small set is one byte buffer ([`compact`]). A large one is a counted B+tree ([`tree`]) over
+//! members that are indexed by hash ([`members`]). Both have the same order, so they differ only in
+//! `OBJECT ENCODING` and memory usage.
 //!
-//! Invariant: a score is never NaN. Callers refuse NaN before it gets here.
+//! Invariant: a score is never NaN. Callers must reject NaN.
 
 mod big;
 mod compact;
@@ -23,13 +23,13 @@ use crate::keyspace::KeyHasher;
 use crate::settings::Settings;
 use crate::types::Removed;
 
-/// Up to how many elements a walk returns everything at once, as Redis does for its compact form.
+/// `ZSCAN` returns sets up to this size in one call, as Redis does for its compact encoding.
 const WALK_AT_ONCE: usize = 128;
 
-/// How many bits of a hash the cursor of a walk leaves out.
+/// Number of low hash bits that a `ZSCAN` cursor omits.
 const CURSOR_LEFT_OUT: u32 = 32;
 
-/// What a set needs to know when it grows.
+/// The thresholds of the compact encoding, and the hasher for the large one.
 #[derive(Clone, Debug)]
 pub struct Tuning {
     /// Hashes members of big sets.
@@ -41,7 +41,6 @@ pub struct Tuning {
 }
 
 impl Tuning {
-    /// The tuning that the replicated settings ask for.
     pub fn new(settings: &Settings, hasher: &KeyHasher) -> Self {
         Tuning {
             hasher: hasher.clone(),
@@ -63,23 +62,21 @@ enum Form {
     Big(Box<Big>),
 }
 
-/// Members that were removed together.
+/// Members removed from a sorted set, for lazy freeing.
 #[derive(Debug, Default)]
-#[must_use = "dropping them may take long"]
+#[must_use = "dropping these may be slow; pass them to WriteCx::discard"]
 pub struct RemovedMembers {
     len: usize,
     leftovers: Leftovers,
-    /// The set, if they were all of it.
+    /// The whole set, if all members were removed.
     whole: Option<SortedSet>,
 }
 
 impl RemovedMembers {
-    /// How many they are.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -91,10 +88,9 @@ impl Removed for RemovedMembers {
     }
 }
 
-/// An element of a sorted set.
+/// A member and its score. The member's bytes are looked up lazily.
 #[derive(Clone, Copy)]
 pub struct Ranked<'a> {
-    /// Its score.
     pub score: f64,
     name: Name<'a>,
 }
@@ -106,7 +102,6 @@ enum Name<'a> {
 }
 
 impl<'a> Ranked<'a> {
-    /// The bytes of its member.
     pub fn member(&self) -> &'a [u8] {
         match self.name {
             Name::Bytes(bytes) => bytes,
@@ -122,8 +117,8 @@ impl Default for SortedSet {
 }
 
 impl SortedSet {
-    /// A copy for whoever reads it in its order: it can neither be searched for members nor changed.
-    /// It shares what it can with the original, so that it takes little time however big that is.
+    /// Returns a copy for a snapshot. It shares storage with the original, so it is fast at any
+    /// size, but it supports only iteration, not lookup or modification.
     #[must_use]
     pub fn image(&self) -> SortedSet {
         let form = match &self.form {
@@ -133,7 +128,6 @@ impl SortedSet {
         SortedSet { form }
     }
 
-    /// How many members there are.
     pub fn len(&self) -> usize {
         match &self.form {
             Form::Compact(compact) => compact.len(),
@@ -141,12 +135,11 @@ impl SortedSet {
         }
     }
 
-    /// Whether there is no member.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What `OBJECT ENCODING` answers.
+    /// Returns the `OBJECT ENCODING` name.
     pub fn encoding(&self) -> &'static str {
         match self.form {
             Form::Compact(_) => "listpack",
@@ -154,7 +147,6 @@ impl SortedSet {
         }
     }
 
-    /// Whether it has its small form.
     pub fn is_compact(&self) -> bool {
         matches!(self.form, Form::Compact(_))
     }
@@ -167,7 +159,7 @@ impl SortedSet {
         }
     }
 
-    /// Sets the score of a member, which is added if it is not there. Returns the old score.
+    /// Inserts a member or updates its score. Returns the old score.
     pub fn insert(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> Option<f64> {
         assert!(!score.is_nan(), "a score is never NaN");
         self.grow_for(member, tuning);
@@ -185,14 +177,15 @@ impl SortedSet {
         }
     }
 
-    /// Makes room in a small set for members of so many bytes together.
+    /// Preallocates a compact set for `members` members of `bytes` bytes in total.
     pub fn reserve(&mut self, members: usize, bytes: usize) {
         if let Form::Compact(compact) = &mut self.form {
             compact.reserve(members, bytes);
         }
     }
 
-    /// Adds a member behind all others; false if it is there already, which only a big set notices.
+    /// Appends a member that sorts last, for loading. Returns false for a duplicate, which a
+    /// compact set does not detect.
     pub fn append(&mut self, member: &[u8], score: f64, tuning: &Tuning) -> bool {
         if let Form::Compact(compact) = &mut self.form
             && member.len() <= MEMBER_MAX
@@ -211,7 +204,7 @@ impl SortedSet {
         }
     }
 
-    /// How many members come before this one.
+    /// Returns the zero-based rank of a member.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match &self.form {
             Form::Compact(compact) => compact.iter().position(|(found, _)| found == member),
@@ -223,8 +216,8 @@ impl SortedSet {
         }
     }
 
-    /// How many members come before the first one for which `before` is false; `before` has to be
-    /// true for a prefix of the order and false for the rest.
+    /// Returns the rank of the first member for which `before` is false. `before` must be true for
+    /// a prefix of the order and false for the rest.
     pub fn partition_point(&self, mut before: impl FnMut(&[u8], f64) -> bool) -> usize {
         match &self.form {
             Form::Compact(compact) => {
@@ -251,8 +244,8 @@ impl SortedSet {
         }
     }
 
-    /// The elements of ranks `first..end`, ascending. Members are not looked at before they are
-    /// asked for.
+    /// Iterates over ranks `first..end`, ascending, without reading the members' bytes until
+    /// requested.
     pub fn ranked(&self, first: usize, end: usize) -> impl Iterator<Item = Ranked<'_>> {
         let (small, big) = match &self.form {
             Form::Compact(compact) => (Some(compact.iter().skip(first)), None),
@@ -296,7 +289,7 @@ impl SortedSet {
         }
     }
 
-    /// Removes the members of ranks `first..end`, of which there are so many, and returns them.
+    /// Removes and returns the members of ranks `first..end`, which must be in bounds.
     pub fn remove_ranks(&mut self, first: usize, end: usize) -> RemovedMembers {
         let mut removed = RemovedMembers::default();
         if first >= end {
@@ -314,13 +307,12 @@ impl SortedSet {
         removed
     }
 
-    /// One step of a walk through the members: calls `visit` with about `count` of them, and returns
-    /// where to go on, 0 when that was all. A small set is visited at once, in its order; otherwise
-    /// the walk goes by the hash of the members, so that one who is there during a whole walk is
-    /// visited at least once.
+    /// One step of `ZSCAN`: calls `visit` with about `count` members and returns the next cursor,
+    /// or 0 at the end. A small set is visited in one call, in score order. Otherwise iteration is
+    /// by member hash, so a member that exists during the whole scan is visited at least once.
     ///
-    /// A cursor is the first half of a hash, because many clients keep it in a floating-point number,
-    /// which is exact up to 2^53. Members whose hashes begin alike are visited together.
+    /// The cursor is the high half of a hash, because many clients store it in a double, which is
+    /// exact only up to 2^53. Members that share this prefix are visited in the same call.
     pub fn walk(
         &self,
         cursor: u64,
@@ -360,7 +352,7 @@ impl SortedSet {
             }
     }
 
-    /// How many allocations it consists of, about.
+    /// Estimates the number of allocations.
     pub fn pieces(&self) -> usize {
         match &self.form {
             Form::Compact(_) => 1,
@@ -368,7 +360,7 @@ impl SortedSet {
         }
     }
 
-    /// Turns a small set into a big one if `member` would not fit in.
+    /// Converts to the large representation if `member` would not fit the compact one.
     fn grow_for(&mut self, member: &[u8], tuning: &Tuning) {
         let Form::Compact(compact) = &self.form else { return };
         let longest = (tuning.compact_value as usize).min(MEMBER_MAX);

@@ -1,4 +1,4 @@
-//! A sorted set behaves as a sorted vector does, in either form.
+//! Model tests of both sorted set representations against a sorted vector.
 
 use alloc::vec::Vec;
 use alloc::{format, string::String};
@@ -31,7 +31,7 @@ fn op() -> impl Strategy<Value = Op> {
 /// The model: elements in order.
 type Model = Vec<(f64, String)>;
 
-/// A set is in order, read from either end.
+/// Checks the order of iteration in both directions.
 fn check_order(set: &SortedSet, model: &Model) {
     assert_eq!(set.len(), model.len());
     let (mut up, mut down) = (Vec::new(), Vec::new());
@@ -112,7 +112,7 @@ fn a_walk_meets_every_member_while_the_set_grows_and_shrinks() {
         if cursor == 0 {
             break;
         }
-        assert!(cursor < 1 << 53, "a double is exact up to here");
+        assert!(cursor < 1 << 53, "the cursor must be exact as a double");
         // The first thousand stay; others come and go.
         set.remove(name(1000 + step).as_bytes());
         set.insert(name(100_000 + step).as_bytes(), 1.0, &tuning);
@@ -120,7 +120,7 @@ fn a_walk_meets_every_member_while_the_set_grows_and_shrinks() {
     }
     met.sort();
     for n in 0..1000 {
-        assert!(met.binary_search(&name(n).into_bytes()).is_ok(), "{n} was never met");
+        assert!(met.binary_search(&name(n).into_bytes()).is_ok(), "{n} was never visited");
     }
 }
 

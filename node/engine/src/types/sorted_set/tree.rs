@@ -1,19 +1,18 @@
-//! The order of a big sorted set: a B+tree that counts.
+//! The order of a large sorted set: a B+tree with subtree counts (an order-statistic tree).
 //!
 //! ```text
-//!              Inner  [ child | child | child ]      per child: its least element, how many below it
+//!              Inner  [ child | child | child ]      per child: its least element, its element count
 //!                    /        |        \
 //!   Leaf [score id | score id | …]  Leaf […]  Leaf […]
 //! ```
 //!
-//! Elements are ordered by score, then by the bytes of the member, as in Redis's skip list. A leaf
-//! keeps scores beside the ids of members, so that most comparisons touch one cache line and no
-//! member. The counts make rank and select one walk from the root.
+//! Elements are ordered by score, then by member bytes, as in Redis's skip list. A leaf stores
+//! scores next to member IDs, so most comparisons touch one cache line and no member. The counts
+//! make rank and select a single descent from the root.
 //!
-//! The members themselves live in [`Members`]; the tree asks it only to break ties.
+//! The member bytes live in [`Members`], which the tree reads only to break ties.
 //!
-//! A copy shares all nodes with the original; whoever changes one copies it first, and what leads
-//! there.
+//! Clones share all nodes, and modifications copy the path to the changed node.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -22,44 +21,37 @@ use triomphe::Arc;
 
 use super::members::{MemberId, Members};
 
-/// A leaf of so many elements fills an allocation of 768 bytes.
+/// Elements per leaf, chosen to fill a 768-byte allocation.
 const LEAF_MAX: usize = 62;
 const FANOUT_MAX: usize = 32;
 
-/// One element: the member's id stands for its bytes.
+/// A score and the ID of its member.
 #[derive(Clone, Copy, Debug)]
 pub struct Element {
     /// The score, never NaN.
     pub score: f64,
-    /// The member.
     pub id: MemberId,
 }
 
-/// Where a member with a score belongs.
+/// A search key: a score and the member's bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Position<'a> {
     /// The score, never NaN.
     pub score: f64,
-    /// The bytes of the member.
     pub member: &'a [u8],
 }
 
-/// The order of a sorted set.
 #[derive(Clone, Debug, Default)]
 pub struct Tree {
     root: Node,
 }
 
-/// A part of the order.
 #[derive(Clone, Debug)]
 pub enum Node {
-    /// Elements.
     Leaf(Arc<Leaf>),
-    /// Nodes below.
     Inner(Arc<Inner>),
 }
 
-/// Some elements in order.
 #[derive(Clone, Debug)]
 pub struct Leaf {
     len: usize,
@@ -67,7 +59,6 @@ pub struct Leaf {
     ids: [MemberId; LEAF_MAX],
 }
 
-/// Some nodes in order.
 #[derive(Clone, Debug)]
 pub struct Inner {
     children: Vec<Child>,
@@ -95,7 +86,7 @@ impl Leaf {
         Element { score: self.scores[at], id: self.ids[at] }
     }
 
-    /// The first place whose element is not before `position`.
+    /// Returns the index of the first element that is not less than `position`.
     fn place_of(&self, position: &Position<'_>, members: &Members) -> usize {
         let below = self.scores[..self.len].partition_point(|score| *score < position.score);
         let mut at = below;
@@ -176,8 +167,8 @@ impl Node {
         }
     }
 
-    /// Removes the elements of ranks `first..end`, which are not all; nodes that lose everything
-    /// go to `gone`.
+    /// Removes the elements of ranks `first..end`, leaving at least one. Emptied nodes are moved to
+    /// `removed`.
     fn remove_ranks(&mut self, first: usize, end: usize, gone: &mut Vec<Node>) {
         match self {
             Node::Leaf(leaf) => Arc::make_mut(leaf).remove_between(first, end),
@@ -196,7 +187,8 @@ impl Node {
                     leaf.insert(at, element);
                     return None;
                 }
-                // Ascending insertion, the common load, leaves full leaves behind.
+                // Split unevenly for ascending insertion, the common case, so that leaves stay
+                // full.
                 let cut = if at == LEAF_MAX { LEAF_MAX - 4 } else { LEAF_MAX / 2 };
                 let mut right = leaf.split_off(cut);
                 if at <= cut {
@@ -262,7 +254,7 @@ impl Inner {
         }
     }
 
-    /// Brings a child that has become thin together with a neighbour, if both fit in one node.
+    /// Merges an underfull child with a neighbor if they fit in one node.
     fn mend(&mut self, at: usize) {
         if !self.children[at].node.is_thin() || self.children.len() == 1 {
             return;
@@ -298,12 +290,11 @@ impl Child {
 }
 
 impl Tree {
-    /// How many elements there are.
     pub fn len(&self) -> usize {
         self.root.count()
     }
 
-    /// Adds an element that is not there.
+    /// Inserts an element that must not be present.
     pub fn insert(&mut self, position: &Position<'_>, id: MemberId, members: &Members) {
         if let Some(right) = self.root.insert(position, id, members) {
             let left = core::mem::take(&mut self.root);
@@ -313,14 +304,13 @@ impl Tree {
         }
     }
 
-    /// Removes an element that is there.
+    /// Removes an element that must be present.
     pub fn remove(&mut self, position: &Position<'_>, members: &Members) {
         remove_from(&mut self.root, position, members);
         self.lower();
     }
 
-    /// Removes the elements of ranks `first..end`, which are not all; returns the nodes that held
-    /// no others.
+    /// Removes the elements of ranks `first..end`, leaving at least one. Returns the emptied nodes.
     pub fn remove_ranks(&mut self, first: usize, end: usize) -> Vec<Node> {
         let mut gone = Vec::new();
         self.root.remove_ranks(first, end, &mut gone);
@@ -328,7 +318,7 @@ impl Tree {
         gone
     }
 
-    /// Makes the only child of the root the root.
+    /// Replaces the root by its child while it has only one.
     fn lower(&mut self) {
         while let Node::Inner(inner) = &mut self.root
             && inner.children.len() == 1
@@ -337,8 +327,8 @@ impl Tree {
         }
     }
 
-    /// How many elements come before the first one for which `before` is false. `before` has to be
-    /// true for a prefix of the order and false for the rest.
+    /// Returns the rank of the first element for which `before` is false. `before` must be true for
+    /// a prefix of the order and false for the rest.
     pub fn partition_point(&self, mut before: impl FnMut(&Element) -> bool) -> usize {
         let mut rank = 0;
         let mut node = &self.root;
@@ -366,7 +356,7 @@ impl Tree {
         }
     }
 
-    /// The rank of an element that is there.
+    /// Returns the rank of an element that is present.
     pub fn rank(&self, position: &Position<'_>, members: &Members) -> usize {
         self.partition_point(|element| compare(element, position, members) == Ordering::Less)
     }
@@ -403,7 +393,7 @@ impl Tree {
     }
 }
 
-/// How many allocations the nodes over so many elements are, about.
+/// Estimates the number of nodes that hold `elements` elements.
 pub fn pieces(elements: usize) -> usize {
     1 + elements / (LEAF_MAX / 2)
 }
@@ -412,7 +402,7 @@ fn remove_from(node: &mut Node, position: &Position<'_>, members: &Members) {
     match node {
         Node::Leaf(leaf) => {
             let at = leaf.place_of(position, members);
-            assert!(at < leaf.len, "only elements that are there are removed");
+            assert!(at < leaf.len, "the element to remove must be present");
             Arc::make_mut(leaf).remove(at);
         }
         Node::Inner(inner) => {

@@ -1,9 +1,9 @@
-//! A consumer group: how far it has read, and which entries are delivered but not acknowledged.
+//! A consumer group: its read position and its pending entries list (PEL).
 //!
-//! A pending entry is kept twice: by the group with its owner, and by its owner, so that either can
-//! be walked in the order of ids. Owners are numbers of the group's slots for consumers; which
-//! number a consumer has cannot be observed. An entry that was given back ([`Group::release`]) has no
-//! owner until somebody claims it.
+//! Each pending entry is indexed twice, by the group and by its owning consumer, so that either can
+//! be iterated in ID order. An owner is an index into the group's consumer slots, which clients
+//! cannot observe. An entry released by `XNACK` ([`Group::release`]) has no owner until a consumer
+//! claims it.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -14,27 +14,26 @@ use super::StreamId;
 use super::turns::{Turn, Turns};
 use crate::types::Removed;
 
-/// The owner of an entry that was given back.
+/// The owner of a released entry.
 const NOBODY: u32 = u32::MAX;
 
-/// No entry counts as delivered more often.
+/// The delivery count saturates here.
 pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
-/// What a map or set takes for each of its elements beside the element, as a factor of its size.
+/// Estimated memory of a B-tree relative to the size of its elements.
 const MAP_FACTOR: usize = 2;
 
 /// A delivered entry that was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// When it was delivered last, in milliseconds since the Unix epoch.
+    /// Last delivery time, in milliseconds since the Unix epoch.
     pub delivered_at_ms: i64,
-    /// How often it was delivered.
     pub deliveries: u64,
     owner: u32,
 }
 
 impl Pending {
-    /// How often it will have been delivered after the next time.
+    /// Returns the delivery count after one more delivery.
     pub fn next_deliveries(&self) -> u64 {
         self.deliveries.saturating_add(1).min(DELIVERIES_MAX.max(self.deliveries))
     }
@@ -44,15 +43,14 @@ impl Pending {
 #[derive(Clone, Debug)]
 pub struct Consumer {
     name: Box<[u8]>,
-    /// When it last tried to read or claim, in milliseconds since the Unix epoch.
+    /// Time of the last attempt to read or claim, in milliseconds since the Unix epoch.
     pub seen_at_ms: i64,
-    /// When it last got an entry; -1 if never.
+    /// Time of the last successful read or claim, or -1.
     pub active_at_ms: i64,
     pending: BTreeSet<StreamId>,
 }
 
 impl Consumer {
-    /// Its name.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
@@ -90,7 +88,7 @@ pub struct Group {
     by_name: BTreeMap<Box<[u8]>, u32>,
 }
 
-/// The pending entries without an owner, in the order in which they were given back.
+/// The pending entries without an owner, in release order.
 #[derive(Clone, Debug, Default)]
 struct Released {
     places: BTreeMap<StreamId, u64>,
@@ -98,7 +96,7 @@ struct Released {
 }
 
 impl Released {
-    /// Puts an entry behind all others, and returns its place.
+    /// Moves an entry to the end of the order and returns its position.
     fn push(&mut self, id: StreamId) -> u64 {
         self.remove(id);
         let place = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -139,28 +137,25 @@ impl Group {
         self.by_name.values().map(|&slot| self.at(slot))
     }
 
-    /// How many consumers there are.
     pub fn consumer_count(&self) -> usize {
         self.by_name.len()
     }
 
-    /// The consumer with this name.
     pub fn consumer(&self, name: &[u8]) -> Option<&Consumer> {
         self.by_name.get(name).map(|&slot| self.at(slot))
     }
 
-    /// The consumer with this name, to be changed.
     pub fn consumer_mut(&mut self, name: &[u8]) -> Option<&mut Consumer> {
         let slot = *self.by_name.get(name)?;
         self.consumers[slot as usize].as_mut()
     }
 
-    /// The owner of a pending entry of this group, unless it was given back.
+    /// Returns the owner of a pending entry, or `None` if it was released.
     pub fn owner(&self, pending: &Pending) -> Option<&Consumer> {
         (pending.owner != NOBODY).then(|| self.at(pending.owner))
     }
 
-    /// The ids of the pending entries without an owner, in the order in which they were given back.
+    /// Iterates over the IDs of the released entries in release order.
     pub fn released(&self) -> impl ExactSizeIterator<Item = StreamId> {
         self.released.order.values().copied()
     }
@@ -169,7 +164,7 @@ impl Group {
         self.consumers[slot as usize].as_ref().expect("a slot in use has its consumer")
     }
 
-    /// Makes a consumer that has not read anything; false if there is one with this name.
+    /// Creates a consumer. Returns false if the name is taken.
     pub fn add_consumer(&mut self, name: &[u8], now_ms: i64) -> bool {
         if self.by_name.contains_key(name) {
             return false;
@@ -201,13 +196,13 @@ impl Group {
         Some(consumer)
     }
 
-    /// How many allocations it consists of, about: what is pending stands in two trees, whose nodes
-    /// hold eight elements on average.
+    /// Estimates the number of allocations. Pending entries are in two trees whose nodes hold eight
+    /// elements on average.
     pub(super) fn pieces(&self) -> usize {
         1 + self.pending.len() / 4 + self.consumers.len()
     }
 
-    /// Makes an entry pending for a consumer that exists, whoever owned it before.
+    /// Assigns an entry to an existing consumer, replacing any previous owner.
     pub fn deliver(&mut self, id: StreamId, consumer: &[u8], at_ms: i64, deliveries: u64) {
         self.leave_turn(id);
         let owner = self.by_name[consumer];
@@ -220,8 +215,7 @@ impl Group {
         self.turns.insert(Turn::Delivered(at_ms), id);
     }
 
-    /// Takes an entry from its consumer, if it has one, so that anybody can claim it at once. It is
-    /// pending from now on, if it was not.
+    /// Makes an entry pending without an owner, so that any consumer can claim it immediately.
     pub fn release(&mut self, id: StreamId, deliveries: u64) {
         self.leave_turn(id);
         let pending = Pending { delivered_at_ms: 0, deliveries, owner: NOBODY };
@@ -232,7 +226,7 @@ impl Group {
         self.turns.insert(Turn::Released(place), id);
     }
 
-    /// An entry is no longer with its owner.
+    /// Removes an entry from its owner's index.
     fn disown(&mut self, id: StreamId, owner: u32) {
         if owner == NOBODY {
             self.released.remove(id);
@@ -255,7 +249,7 @@ impl Group {
         }
     }
 
-    /// Ends the pending of an entry; false if it was not.
+    /// Removes an entry from the PEL and returns whether it was pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         self.leave_turn(id);
         let Some(pending) = self.pending.remove(&id) else { return false };
@@ -263,7 +257,6 @@ impl Group {
         true
     }
 
-    /// When the turn of a pending entry comes.
     fn turn_of(&self, id: StreamId, pending: &Pending) -> Turn {
         match pending.owner {
             NOBODY => Turn::Released(self.released.places[&id]),
@@ -271,7 +264,7 @@ impl Group {
         }
     }
 
-    /// An entry is about to change, or to be no longer pending.
+    /// Removes an entry from the claim order. Must be called before it is modified or acknowledged.
     #[inline]
     fn leave_turn(&mut self, id: StreamId) {
         if self.turns.are_kept()
@@ -281,7 +274,7 @@ impl Group {
         }
     }
 
-    /// Hands out the turns of all pending entries, to be given back with [`Group::keep_turns`].
+    /// Takes the claim order, building it if necessary. Return it with [`Group::set_claim_order`].
     pub(super) fn take_turns(&mut self) -> Turns {
         if self.turns.are_kept() {
             return core::mem::take(&mut self.turns);
@@ -289,7 +282,7 @@ impl Group {
         self.pending.iter().map(|(&id, pending)| (self.turn_of(id, pending), id)).collect()
     }
 
-    /// Keeps the turns up to date from here on; default ones are made anew when they are asked for.
+    /// Installs a claim order to maintain. The default value disables it until it is next needed.
     pub(super) fn keep_turns(&mut self, turns: Turns) {
         self.turns = turns;
     }
@@ -307,7 +300,7 @@ impl Group {
         of_group.map(|(id, pending)| (*id, pending)).chain(of_consumer)
     }
 
-    /// Bytes of memory inside the group, estimated.
+    /// Estimates the heap memory used, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let pending = size_of::<(StreamId, Pending)>() + size_of::<StreamId>();
         let names = self.consumers().map(|consumer| 2 * consumer.name.len()).sum::<usize>();

@@ -6,19 +6,19 @@ use alloc::collections::BTreeMap;
 use super::turns::Turns;
 use super::{Group, Stream, StreamId};
 
-/// What becomes of a group's pending entries when the entries of the stream go.
+/// How deleting stream entries treats references in consumer groups' pending entries lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum References {
-    /// They stay: `KEEPREF`.
+    /// `KEEPREF`: the references remain.
     #[default]
     Keep,
-    /// They go too: `DELREF`.
+    /// `DELREF`: the references are deleted too.
     Delete,
-    /// Entries go only if no group needs them any more: `ACKED`.
+    /// `ACKED`: only entries that all groups have read and acknowledged are deleted.
     Acknowledged,
 }
 
-/// Groups by name. Most streams have none, and pay a word for it.
+/// Groups by name. Takes a single word for the common stream without groups.
 #[derive(Clone, Debug, Default)]
 #[allow(clippy::box_collection, reason = "an absent map takes one word instead of three")]
 pub(super) struct Groups(Option<Box<BTreeMap<Box<[u8]>, Group>>>);
@@ -33,12 +33,10 @@ impl Groups {
 }
 
 impl Stream {
-    /// Whether there is any group.
     pub fn has_groups(&self) -> bool {
         self.groups.0.is_some()
     }
 
-    /// How many groups there are.
     pub fn group_count(&self) -> usize {
         self.groups.0.as_ref().map_or(0, |groups| groups.len())
     }
@@ -49,23 +47,21 @@ impl Stream {
         groups.map(|(name, group)| (&**name, group))
     }
 
-    /// The group with this name.
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
         self.groups.0.as_ref()?.get(name)
     }
 
-    /// The group with this name, to be changed.
     pub fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
         self.groups.0.as_mut()?.get_mut(name)
     }
 
-    /// Has the order in which pending entries can be claimed made anew when somebody asks for it.
+    /// Discards every group's claim order, so that it is rebuilt on demand.
     pub(super) fn forget_turns(&mut self) {
         let groups = self.groups.0.iter_mut().flat_map(|groups| groups.values_mut());
         groups.for_each(|group| group.keep_turns(Turns::default()));
     }
 
-    /// Adds a group; false, and nothing has changed, if there is one with this name.
+    /// Adds a group. Returns false without changes if the name is taken.
     pub fn add_group(&mut self, name: &[u8], group: Group) -> bool {
         let groups = self.groups.0.get_or_insert_default();
         if groups.contains_key(name) {
@@ -85,13 +81,12 @@ impl Stream {
         found
     }
 
-    /// Whether a group still needs the entry with this id: it has not read it yet, or has not
-    /// acknowledged it.
+    /// Returns whether any group has not yet read or not yet acknowledged this entry.
     pub fn is_referenced(&self, id: StreamId) -> bool {
         self.groups().any(|(_, group)| group.last_id < id || group.pending().contains_key(&id))
     }
 
-    /// Ends the pending of an entry in all groups; true if it was pending anywhere.
+    /// Removes an entry from every group's PEL. Returns whether it was pending in any.
     pub fn release(&mut self, id: StreamId) -> bool {
         let groups = self.groups.0.iter_mut().flat_map(|groups| groups.values_mut());
         groups.map(|group| group.acknowledge(id)).filter(|&ended| ended).count() > 0

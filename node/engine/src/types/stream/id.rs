@@ -1,13 +1,13 @@
-//! The id of an entry: a time, and a number among those added at that time.
+//! Stream entry IDs: a timestamp and a sequence number.
 
 use super::varint::NUMBER_BYTES;
 
-/// The id of an entry; ids are ordered, and a stream's only grow.
+/// The ID of a stream entry. IDs increase within a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
-    /// Milliseconds since the Unix epoch, as a rule.
+    /// Usually milliseconds since the Unix epoch.
     pub ms: u64,
-    /// Which of the entries of that millisecond.
+    /// Sequence number within the millisecond.
     pub seq: u64,
 }
 
@@ -17,12 +17,11 @@ impl StreamId {
     /// The greatest id.
     pub const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
-    /// An id of two numbers.
     pub const fn new(ms: u64, seq: u64) -> Self {
         StreamId { ms, seq }
     }
 
-    /// The id behind this one, if it is not the greatest.
+    /// Returns the next ID, or `None` for [`StreamId::MAX`].
     pub fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(StreamId { seq, ..self }),

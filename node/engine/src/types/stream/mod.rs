@@ -1,22 +1,22 @@
-//! The stream: entries in the order of their ids, and consumer groups that read them.
+//! The stream type: entries ordered by ID, and the consumer groups that read them.
 //!
 //! ```text
 //! Stream ── sorted map of nodes ── node: about a hundred entries, packed
 //!        ├─ groups by name ── group ── pending entries by id
 //!        │                          └─ consumers by name, each with its pending ids
-//!        └─ producers by name, each with the names that it has given to its last entries
+//!        └─ idempotent producers by name, each with the idempotency IDs of its last entries
 //! ```
 //!
-//! Entries are packed into [`Node`]s, which are kept by the id of their first entry: appending looks
-//! at the last node only, and anything else finds its node in logarithmic time and walks inside. A
-//! node is full when its listpack in Redis would be (`stream-node-max-bytes`,
-//! `stream-node-max-entries`), because approximate trimming removes whole nodes. Where nodes begin
-//! is hence part of the state, and a snapshot keeps it.
+//! Entries are packed into [`Node`]s, keyed by their master ID (the ID of the first entry).
+//! Appending touches only the last node; other operations find their node in logarithmic time and
+//! scan it. A node is full when its listpack in Redis would be (`stream-node-max-bytes`,
+//! `stream-node-max-entries`), because approximate trimming removes whole nodes. Node boundaries
+//! are therefore replicated state, and snapshots preserve them.
 //!
-//! Only live entries are ordered. `XSETID` can lower the last id below that of a deleted entry, so
-//! deleted entries may have any id, and trimming by id can leave a node without live entries.
+//! Only live entries are ordered. `XSETID` can lower the last ID below that of a deleted entry, so
+//! deleted entries may have any ID, and trimming by ID can leave a node without live entries.
 //!
-//! A stream stays when it is empty: its last id and its groups live on.
+//! An empty stream is not deleted, because its last ID and groups must persist.
 
 mod group;
 mod groups;
@@ -49,10 +49,10 @@ use self::groups::Groups;
 use super::packed::Element;
 use crate::settings::Settings;
 
-/// The most bytes that the fields and values of one entry can have, and that a node can take.
+/// Maximum size in bytes of one entry's fields and values, and of a node.
 pub const ENTRY_BYTES_MAX: u64 = 1 << 30;
 
-/// When a node is full.
+/// The size limits of a stream node.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamLimits {
     bytes: u64,
@@ -60,7 +60,7 @@ pub struct StreamLimits {
 }
 
 impl StreamLimits {
-    /// The limits that the shard's settings give; 0 is none.
+    /// Reads the limits from the settings, where 0 means unlimited.
     pub fn new(settings: &Settings) -> Self {
         let bytes = match settings.stream_node_bytes {
             0 => ENTRY_BYTES_MAX,
@@ -88,26 +88,24 @@ pub struct Stream {
     first_id: StreamId,
     max_deleted_id: StreamId,
     entries_added: u64,
-    /// Bytes of memory of all nodes' buffers.
+    /// Heap memory used by all node buffers.
     node_bytes: usize,
     groups: Groups,
-    /// None, unless they tell more than those of a stream that knows of none.
+    /// `None` while equal to the default.
     producers: Option<Box<Producers>>,
 }
 
 impl Stream {
-    /// How many entries there are.
     #[inline]
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Whether there are no entries. The stream is there all the same.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The greatest id that was ever given out, or what `XSETID` made of it.
+    /// Returns the greatest ID ever assigned, or the one set by `XSETID`.
     #[inline]
     pub fn last_id(&self) -> StreamId {
         self.last_id
@@ -133,7 +131,7 @@ impl Stream {
         self.nodes.len()
     }
 
-    /// Bytes of memory inside the stream, estimated for what maps take beside their contents.
+    /// Estimates the heap memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         // The nodes of a B-tree are two thirds full as a rule.
         let map = self.nodes.len() * size_of::<(StreamId, Node)>() * 3 / 2;
@@ -141,30 +139,30 @@ impl Stream {
         self.node_bytes + map + self.groups.memory_bytes() + producers
     }
 
-    /// How many allocations it consists of, about.
+    /// Estimates the number of allocations.
     pub fn pieces(&self) -> usize {
         let producers = self.producers.as_ref().map_or(0, |all| all.pieces());
         let groups = self.groups().map(|(_, group)| group.pieces()).sum::<usize>();
         self.nodes.len() + groups + producers
     }
 
-    /// What is remembered of producers, if anything was ever said about them.
+    /// Returns the idempotent producer state, unless it is the default.
     pub fn producers(&self) -> Option<&Producers> {
         self.producers.as_deref()
     }
 
-    /// Changes what is remembered of producers.
+    /// Modifies the idempotent producer state.
     pub fn with_producers(&mut self, change: impl FnOnce(&mut Producers)) {
         let mut producers = self.producers.take().unwrap_or_default();
         change(&mut producers);
         self.producers = Some(producers).filter(|all| **all != Producers::default());
     }
 
-    /// Sets the id from which new ones go on; not smaller than that of the last entry.
+    /// Sets the last ID. It must not be less than the ID of the last entry.
     pub fn set_last_id(&mut self, id: StreamId) {
-        assert!(self.last_entry_id().is_none_or(|last| last <= id), "ids only grow");
+        assert!(self.last_entry_id().is_none_or(|last| last <= id), "the last ID must not precede the last entry");
         if id < self.last_id {
-            // Entries that are gone can come again.
+            // IDs of deleted entries can now be reused.
             self.forget_turns();
         }
         self.last_id = id;
@@ -180,8 +178,8 @@ impl Stream {
         self.max_deleted_id = id;
     }
 
-    /// Appends an entry. Its id is greater than the last one, and its fields and values have
-    /// `bytes` bytes, not more than [`ENTRY_BYTES_MAX`].
+    /// Appends an entry. `id` must exceed the last ID, and `bytes`, the total size of the fields
+    /// and values, must be at most [`ENTRY_BYTES_MAX`].
     pub fn push<'a>(
         &mut self,
         id: StreamId,
@@ -189,7 +187,7 @@ impl Stream {
         bytes: u64,
         limits: StreamLimits,
     ) {
-        assert!(id > self.last_id, "ids only grow");
+        assert!(id > self.last_id, "stream IDs must increase");
         self.append(id, pairs, bytes, limits);
         self.len += 1;
         if self.len == 1 {
@@ -199,7 +197,7 @@ impl Stream {
         self.entries_added = self.entries_added.wrapping_add(1);
     }
 
-    /// Puts an entry into the last node, or into a new one behind it.
+    /// Appends an entry to the last node, or to a new node if that is full.
     fn append<'a>(
         &mut self,
         id: StreamId,
@@ -237,7 +235,7 @@ impl Stream {
         self.nodes.iter().map(|(&master, node)| (master, node))
     }
 
-    /// The nodes behind the one with this id, or all of them.
+    /// Iterates over the nodes after the one with this master ID, or over all nodes.
     pub(crate) fn nodes_behind(
         &self,
         master: Option<StreamId>,
@@ -273,13 +271,13 @@ impl Stream {
         true
     }
 
-    /// The entries with ids between two, both included, in ascending order.
+    /// Iterates over the entries with IDs in `start..=end`, ascending.
     #[inline]
     pub fn range(&self, start: StreamId, end: StreamId) -> Forwards<'_> {
         Forwards::new(&self.nodes, start, end)
     }
 
-    /// The same in descending order.
+    /// Iterates over the entries with IDs in `start..=end`, descending.
     #[inline]
     pub fn range_backwards(&self, start: StreamId, end: StreamId) -> Backwards<'_> {
         Backwards::new(&self.nodes, start, end)
@@ -310,7 +308,7 @@ impl Stream {
         true
     }
 
-    /// Deletes an entry without keeping account of it.
+    /// Deletes an entry without updating `first_id` or `max_deleted_id`.
     fn erase(&mut self, id: StreamId) -> bool {
         let Some((&master, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
         let Some(at) = node.find(master, id) else { return false };
@@ -323,7 +321,7 @@ impl Stream {
         true
     }
 
-    /// Looks again which entry is the first, if it may have gone.
+    /// Recomputes `first_id` if the first entry may have been removed.
     fn find_first_if(&mut self, gone: bool) {
         if gone || self.len == 0 {
             let first = self.range(StreamId::MIN, StreamId::MAX).next();

@@ -1,21 +1,21 @@
-//! Some neighbouring entries, packed into one buffer.
+//! A stream node: consecutive entries packed into one buffer.
 //!
 //! ```text
 //! node    number of master fields │ master field │ … │ entry │ entry │ …
-//! entry   size │ flags u8 │ ms, less the master's │ seq, less the master's │ …
+//! entry   size │ flags u8 │ ms delta to the master │ seq delta to the master │ …
 //!         … │ value │ …                                    if its fields are the master fields
 //!         … │ number of pairs │ field │ value │ …          otherwise
 //!         … │ the size, its bytes in reverse
 //! ```
 //!
-//! The master is the first entry that was put into the node: its id is the node's key, and its
-//! fields are not repeated by entries that have the same. Numbers are written as [`super::varint`]
-//! says, fields and values as elements of a listpack. The size counts what stands between the two
-//! sizes, so that a node can be walked from either end. An entry that was deleted is flagged and
-//! stays, as in Redis, until its node goes away.
+//! The master is the first entry added to the node. Its ID is the node's key, and entries with the
+//! same field names do not repeat them. Numbers are varints ([`super::varint`]); fields and values
+//! are listpack elements. The size appears on both sides of an entry, so a node can be traversed in
+//! either direction. As in Redis, a deleted entry is only flagged and stays until its node is
+//! removed.
 //!
-//! Redis packs the same into a listpack with a few more numbers. How large that would be decides
-//! when a node is full, which approximate trimming makes visible, so it is counted along.
+//! Redis stores the same data in a listpack with a few more numbers. The size of that listpack
+//! decides when a node is full, which approximate trimming exposes, so the node tracks it.
 
 use alloc::vec::Vec;
 
@@ -24,18 +24,18 @@ use super::varint::{self, fold, unfold};
 use crate::types::packed::element::{first, size_of_first};
 use crate::types::packed::{Element, Encoded, trailer_len};
 
-/// The flags of Redis.
+/// Entry flags, with Redis's values.
 const DELETED: u8 = 1;
 const SAME_FIELDS: u8 = 2;
 
-/// What a listpack takes beyond its elements, in bytes.
+/// Size of a listpack's header and terminator, in bytes.
 const LISTPACK_FRAME: u64 = 7;
 
-/// Neighbouring entries.
+/// Consecutive entries of a stream.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     bytes: Vec<u8>,
-    /// Bytes of the elements that a listpack would hold, without the numbers of entries.
+    /// Size of the equivalent listpack's elements, excluding the two entry counts.
     listpack: u64,
     entries_at: u32,
     live: u32,
@@ -55,7 +55,7 @@ impl Node {
         Node { bytes, listpack, entries_at, live: 0, deleted: 0 }
     }
 
-    /// How many entries are there.
+    /// Returns the number of entries that are not deleted.
     pub fn live(&self) -> u64 {
         self.live.into()
     }
@@ -65,7 +65,7 @@ impl Node {
         self.deleted.into()
     }
 
-    /// How many bytes of memory the buffer takes.
+    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.capacity()
     }
@@ -76,7 +76,7 @@ impl Node {
         LISTPACK_FRAME + counts + self.listpack
     }
 
-    /// Gives up spare room: nothing more will be put here.
+    /// Releases the spare capacity of a full node.
     pub fn seal(&mut self) {
         self.bytes.shrink_to_fit();
     }
@@ -100,12 +100,12 @@ impl Node {
         })
     }
 
-    /// Where the first entry begins.
+    /// Returns the offset of the first entry.
     pub fn front(&self) -> usize {
         self.entries_at as usize
     }
 
-    /// Where the last entry ends.
+    /// Returns the offset after the last entry.
     pub fn back(&self) -> usize {
         self.bytes.len()
     }
@@ -122,7 +122,7 @@ impl Node {
         let count = pairs.len();
         let start = self.bytes.len();
         let flags = if same { SAME_FIELDS } else { 0 };
-        // Most entries are short: the size of one is put here, and a longer one makes room below.
+        // Reserve one byte for the size. `close_entry` widens it for a long entry.
         self.bytes.extend_from_slice(&[0, flags]);
         varint::push(ms, &mut self.bytes);
         varint::push(fold(seq), &mut self.bytes);
@@ -144,7 +144,7 @@ impl Node {
         self.live += 1;
     }
 
-    /// Writes the size of the entry whose body begins behind `start`, on both of its sides.
+    /// Writes the size before and after the entry that starts at `start`.
     fn close_entry(&mut self, start: usize) {
         let (mut size, len) = varint::encode((self.bytes.len() - start - 1) as u64);
         let size = &mut size[..len];
@@ -168,7 +168,7 @@ impl Node {
             })
     }
 
-    /// The entry that begins at `at`, and where it ends.
+    /// Decodes the entry at offset `at`, and returns it with the offset of the next.
     #[inline]
     pub fn read(&self, master: StreamId, at: usize) -> (Entry<'_>, usize) {
         let (size, body) = varint::read(&self.bytes, at);
@@ -185,7 +185,7 @@ impl Node {
         (Entry { id, flags, rest, master: &self.bytes[..self.front()] }, next)
     }
 
-    /// Where the entry before `at` begins.
+    /// Returns the offset of the entry before `at`.
     #[inline]
     pub fn previous(&self, at: usize) -> usize {
         let (size, end) = varint::read_backwards(&self.bytes, at);
@@ -197,7 +197,7 @@ impl Node {
         self.read(master, self.previous(self.back())).0.id
     }
 
-    /// Where the entry with this id begins, if it is there and was not deleted.
+    /// Returns the offset of the live entry with this ID.
     pub fn find(&self, master: StreamId, id: StreamId) -> Option<usize> {
         let mut at = self.front();
         while at < self.back() {
@@ -210,7 +210,7 @@ impl Node {
         None
     }
 
-    /// Flags the entry that begins at `at`, which was not deleted before.
+    /// Flags the live entry at offset `at` as deleted.
     pub fn delete(&mut self, at: usize) {
         let (_, body) = varint::read(&self.bytes, at);
         assert_eq!(self.bytes[body] & DELETED, 0, "an entry is deleted once");
@@ -223,7 +223,6 @@ impl Node {
 /// One entry of a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
-    /// Its id.
     pub id: StreamId,
     flags: u8,
     master: &'a [u8],
@@ -231,7 +230,7 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// What a listpack says about it: 1 if it was deleted, and 2 if its fields are the master's.
+    /// Returns the Redis flags: 1 for deleted, 2 for having the master's fields.
     pub(crate) fn flags(&self) -> u8 {
         self.flags
     }
@@ -285,7 +284,7 @@ impl<'a> Iterator for Pairs<'a> {
 
 impl ExactSizeIterator for Pairs<'_> {}
 
-/// Elements, one behind the other.
+/// Iterates over consecutive encoded elements.
 struct Elements<'a> {
     rest: &'a [u8],
     left: usize,
@@ -330,7 +329,7 @@ fn listpack_size(encoded: usize) -> u64 {
     (encoded + trailer_len(encoded)) as u64
 }
 
-/// How many elements of a listpack an entry takes, the number that says so left out.
+/// Returns the number of listpack elements in an entry, excluding the trailing count itself.
 pub(crate) const fn listpack_elements(pairs: usize, same_fields: bool) -> usize {
     if same_fields { 3 + pairs } else { 4 + 2 * pairs }
 }

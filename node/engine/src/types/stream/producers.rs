@@ -1,8 +1,8 @@
-//! What producers have appended lately, so that an entry which is sent again is not appended again.
+//! Deduplication state for idempotent producers (`XADD … IDMP`).
 //!
-//! A producer names each of its entries. A name is remembered with the id of the entry: for some time
-//! after that entry was added, which the id itself tells, and as long as it is among the producer's
-//! last ones.
+//! A producer tags each entry with an idempotency ID, called its *name* here. The name is stored
+//! with the entry's stream ID. It is retained for a configured duration after the time in that ID,
+//! and only while it is among the producer's most recent names.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,24 +10,24 @@ use alloc::vec::Vec;
 
 use super::StreamId;
 
-/// How long a name is remembered, in seconds, if nobody has said.
+/// Default retention of a name, in seconds.
 const DURATION_S: u64 = 100;
-/// How many names of each producer are remembered, if nobody has said.
+/// Default number of names retained per producer.
 const NAMES_MAX: usize = 100;
-/// How many producers that are silent are forgotten at once.
+/// Maximum number of idle producers removed per append.
 const FORGOTTEN_MAX: usize = 2;
 
-/// The producers of a stream.
+/// The idempotent producers of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producers {
     duration_s: u64,
     names_max: usize,
     by_name: BTreeMap<Box<[u8]>, Producer>,
-    /// The newest entry of each, so that those who are silent are found.
+    /// Each producer's newest entry, for finding idle producers.
     newest: BTreeSet<(StreamId, Box<[u8]>)>,
-    /// How many names were ever remembered.
+    /// Total number of names ever recorded.
     pub added: u64,
-    /// How many entries were not appended, because they had been before.
+    /// Total number of duplicates rejected.
     pub duplicates: u64,
 }
 
@@ -53,18 +53,17 @@ impl Default for Producers {
 }
 
 impl Producers {
-    /// How long a name is remembered, in seconds.
+    /// Returns the retention of a name, in seconds.
     pub fn duration_s(&self) -> u64 {
         self.duration_s
     }
 
-    /// How many names of each producer are remembered.
+    /// Returns the number of names retained per producer.
     pub fn names_max(&self) -> usize {
         self.names_max
     }
 
-    /// Remembers names for so long, and so many of each producer. All that is remembered is
-    /// forgotten, if that is something new.
+    /// Sets the retention limits. Changing them discards all recorded names.
     pub fn configure(&mut self, duration_s: u64, names_max: usize) {
         if (duration_s, names_max) != (self.duration_s, self.names_max) {
             self.by_name.clear();
@@ -73,18 +72,18 @@ impl Producers {
         }
     }
 
-    /// The entry that a producer has appended under a name, if that is remembered.
+    /// Returns the ID of the entry that `producer` added under `name`, if it is still retained.
     pub fn find(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
         let id = *self.by_name.get(producer)?.entries.get(name)?;
         self.is_fresh(id, now_ms).then_some(id)
     }
 
-    /// Remembers what a producer has appended under a name.
+    /// Records the ID of an entry that `producer` added under `name`.
     pub fn remember(&mut self, producer: &[u8], name: &[u8], id: StreamId, now_ms: u64) {
         self.forget_silent(now_ms);
         self.added = self.added.wrapping_add(1);
         self.insert(producer, name, id);
-        let recent = self.by_name.get_mut(producer).expect("it was just put there");
+        let recent = self.by_name.get_mut(producer).expect("the producer was just inserted");
         let oldest_ms = now_ms.saturating_sub(self.duration_s * 1000);
         while let Some(oldest) = recent.order.front()
             && (recent.order.len() > self.names_max || recent.entries[oldest].ms <= oldest_ms)
@@ -99,11 +98,11 @@ impl Producers {
         }
     }
 
-    /// Puts a name behind the others of its producer.
+    /// Appends a name to its producer's history.
     fn insert(&mut self, producer: &[u8], name: &[u8], id: StreamId) {
         let recent = self.by_name.entry(producer.into()).or_default();
         if recent.entries.insert(name.into(), id).is_some() {
-            // It had been forgotten, and only not removed yet.
+            // The name had expired but was not removed yet.
             recent.order.retain(|other| **other != *name);
         }
         recent.order.push_back(name.into());
@@ -115,8 +114,8 @@ impl Producers {
         self.newest.insert((recent.newest, producer.into()));
     }
 
-    /// Brings back what was remembered of a producer, the oldest first. False, and nothing has
-    /// changed, if there is something of it or if a name comes again.
+    /// Restores a producer's history, oldest first. Returns false without changes if the producer
+    /// exists or a name repeats.
     pub(crate) fn restore(&mut self, name: &[u8], entries: Vec<(Box<[u8]>, StreamId)>) -> bool {
         let newest = entries.iter().map(|(_, id)| *id).max();
         let order = entries.iter().map(|(name, _)| name.clone()).collect::<VecDeque<_>>();
@@ -129,14 +128,14 @@ impl Producers {
         self.newest.insert((newest, name.into()))
     }
 
-    /// Forgets producers of which nothing is remembered any more: not all at once.
+    /// Removes a few producers whose names have all expired.
     fn forget_silent(&mut self, now_ms: u64) {
         for _ in 0..FORGOTTEN_MAX {
             match self.newest.first() {
                 Some((id, _)) if !self.is_fresh(*id, now_ms) => {}
                 _ => return,
             }
-            let (_, producer) = self.newest.pop_first().expect("it was just seen");
+            let (_, producer) = self.newest.pop_first().expect("the set is not empty");
             self.by_name.remove(&producer);
         }
     }
@@ -145,7 +144,7 @@ impl Producers {
         id.ms.saturating_add(self.duration_s * 1000) > now_ms
     }
 
-    /// Of how many producers something is remembered, and how many names.
+    /// Returns the number of producers and of names that are still retained.
     pub fn counts(&self, now_ms: u64) -> (usize, usize) {
         let names = |producer: &Producer| {
             producer.entries.values().filter(|id| self.is_fresh(**id, now_ms)).count()
@@ -165,7 +164,7 @@ impl Producers {
         })
     }
 
-    /// Bytes of memory inside, estimated.
+    /// Estimates the memory used, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         const ENTRY: usize = 2 * size_of::<(Box<[u8]>, StreamId)>() + size_of::<Box<[u8]>>();
         let all = self.by_name.iter().map(|(name, producer)| {
@@ -175,7 +174,7 @@ impl Producers {
         size_of::<Producers>() + all.sum::<usize>()
     }
 
-    /// How many allocations there are, about.
+    /// Estimates the number of allocations.
     pub(super) fn pieces(&self) -> usize {
         1 + self.by_name.values().map(|producer| 2 + 2 * producer.order.len()).sum::<usize>()
     }
@@ -201,11 +200,11 @@ mod tests {
         assert_eq!(producers.find(b"q", b"a", 1000), None);
         producers.remember(b"p", b"b", id(2000), 2000);
         producers.remember(b"p", b"c", id(3000), 3000);
-        assert_eq!(producers.find(b"p", b"a", 3000), None, "the oldest made room");
+        assert_eq!(producers.find(b"p", b"a", 3000), None, "the oldest name was evicted");
         assert_eq!(producers.find(b"p", b"b", 3000), Some(id(2000)));
         assert_eq!((producers.counts(3000), producers.counts(12_500)), ((1, 2), (1, 1)));
         producers.configure(10, 2);
-        assert_eq!(producers.counts(3000), (1, 2), "nothing new was said");
+        assert_eq!(producers.counts(3000), (1, 2), "an unchanged configuration keeps the names");
         producers.configure(10, 3);
         assert_eq!((producers.counts(3000), producers.added), ((0, 0), 3));
     }

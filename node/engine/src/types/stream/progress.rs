@@ -1,18 +1,18 @@
-//! How far a group has read: the logical counter of its last id, and its lag.
+//! A consumer group's `entries-read` counter and lag.
 //!
-//! Counting is exact only while no entry between the group's position and the end was deleted: then
-//! every further entry is one more. Otherwise the counter is known for a few ids only, and else
-//! unknown until the group reaches one of them.
+//! The counter can be incremented only while no entry between the group's position and the end of
+//! the stream has been deleted. Otherwise it can be derived for only a few IDs, and stays unknown
+//! until the group reaches one of them.
 
 use super::{Group, Stream, StreamId};
 
 impl Stream {
-    /// Whether an entry was deleted, not trimmed, whose id may be `from` or greater.
+    /// Returns whether an entry with an ID of at least `from` may have been deleted (not trimmed).
     fn has_gaps_from(&self, from: StreamId) -> bool {
         !self.is_empty() && self.max_deleted_id != StreamId::MIN && from <= self.max_deleted_id
     }
 
-    /// How many entries were ever added up to and including this id, where that can be told.
+    /// Returns the number of entries ever added up to and including `id`, if it can be determined.
     pub fn entries_up_to(&self, id: StreamId) -> Option<i64> {
         let added = self.entries_added as i64;
         if added == 0 {
@@ -36,13 +36,13 @@ impl Stream {
         }
     }
 
-    /// How many entries a group has yet to read, where that can be told.
+    /// Returns the number of entries that a group has not read yet, if it can be determined.
     pub fn lag_of(&self, group: &Group) -> Option<i64> {
         if self.entries_added == 0 || self.is_empty() {
             return Some(0);
         }
         if group.last_id < self.first_id && self.max_deleted_id < self.first_id {
-            // Whatever was removed lies before all that is there.
+            // All removed entries precede the remaining ones.
             return Some(self.len as i64);
         }
         let counted = group.entries_read.filter(|_| !self.has_gaps_from(group.last_id));
@@ -50,7 +50,7 @@ impl Stream {
         Some((self.entries_added as i64).wrapping_sub(read))
     }
 
-    /// Moves a group on to an entry that it reads next.
+    /// Advances a group's position to the entry it reads next.
     pub fn advance(&mut self, name: &[u8], id: StreamId) {
         let Some(group) = self.group(name) else { return };
         if id <= group.last_id {

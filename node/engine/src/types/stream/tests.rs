@@ -1,4 +1,4 @@
-//! A stream beside a plain list of entries.
+//! Model tests of the stream against a plain map of entries.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -12,7 +12,7 @@ use super::*;
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What a stream is, without any packing.
+/// The reference model.
 #[derive(Default)]
 struct Model {
     entries: BTreeMap<StreamId, Fields>,
@@ -60,7 +60,7 @@ impl Model {
             assert_eq!(&fields_of(&stream.get(*id).expect("it was added")), expected);
         }
         let in_nodes: usize = stream.nodes.values().map(Node::heap_bytes).sum();
-        assert_eq!(stream.node_bytes, in_nodes, "bytes are counted along");
+        assert_eq!(stream.node_bytes, in_nodes, "node_bytes is tracked exactly");
     }
 
     fn agrees_in(&self, stream: &Stream, (start, end): (StreamId, StreamId)) {
@@ -179,7 +179,7 @@ fn nodes_end_at_either_limit() {
     let mut stream = filled(10, limits(0, 10));
     assert!(stream.remove(StreamId::new(3, 0)));
     push(&mut stream, StreamId::new(20, 0), &fields(&["a", "b"]), limits(0, 10));
-    assert_eq!(stream.node_count(), 2, "entries that were deleted take their place");
+    assert_eq!(stream.node_count(), 2, "deleted entries count toward the node limit");
 }
 
 #[test]

@@ -1,55 +1,51 @@
-//! Removing the oldest entries.
+//! Stream trimming (`XTRIM`, and `XADD` with `MAXLEN` or `MINID`).
 
 use alloc::vec::Vec;
 
 use super::{Node, References, Stream, StreamId};
 use crate::types::Removed;
 
-/// What may stay.
+/// Which entries trimming keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threshold {
-    /// So many entries.
+    /// `MAXLEN`: at most this many entries.
     Length(u64),
-    /// Entries whose ids are not smaller.
+    /// `MINID`: entries with at least this ID.
     Id(StreamId),
 }
 
 /// How to trim a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
-    /// What may stay.
     pub threshold: Threshold,
-    /// Whether only whole nodes go.
+    /// Removes only whole nodes (`~`).
     pub approximate: bool,
-    /// The most entries to remove; 0 for any number.
+    /// Maximum number of entries to remove, or 0 for no limit.
     pub limit: u64,
-    /// What becomes of references by consumer groups.
     pub references: References,
 }
 
-/// Entries that were removed together.
+/// Entries removed from a stream, for lazy freeing.
 #[derive(Debug, Default)]
-#[must_use = "dropping them may take long"]
+#[must_use = "dropping these may be slow; pass them to WriteCx::discard"]
 pub struct RemovedEntries {
     len: u64,
-    /// The nodes that held no others.
+    /// The nodes that were removed whole.
     nodes: Vec<Node>,
-    /// Which they are, if references to them were looked at.
+    /// The removed IDs, if consumer group references were processed.
     ids: Vec<StreamId>,
 }
 
 impl RemovedEntries {
-    /// How many they are.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Their ids, unless references to them did not matter.
+    /// Returns the removed IDs. Empty unless consumer group references were processed.
     pub fn ids(&self) -> &[StreamId] {
         &self.ids
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -102,12 +98,12 @@ impl Stream {
     }
 
     fn take_node(&mut self, master: StreamId) -> Node {
-        let node = self.nodes.remove(&master).expect("the caller has seen it");
+        let node = self.nodes.remove(&master).expect("the node exists");
         self.node_bytes -= node.heap_bytes();
         node
     }
 
-    /// Drops the references to all entries of a node, if that is wanted.
+    /// Removes the groups' references to all entries of a node, unless they are to be kept.
     fn release_node(
         &mut self,
         master: StreamId,
@@ -125,10 +121,10 @@ impl Stream {
         });
     }
 
-    /// Removes entries one by one from a node that keeps some.
+    /// Removes entries one by one from the node that straddles the threshold.
     fn trim_within(&mut self, master: StreamId, trim: Trim, released: &mut Vec<StreamId>) -> u64 {
         let mut gone = 0;
-        let node = self.nodes.get_mut(&master).expect("the caller has seen it");
+        let node = self.nodes.get_mut(&master).expect("the node exists");
         let mut at = node.front();
         let first = released.len();
         while at < node.back() {
@@ -157,7 +153,7 @@ impl Stream {
         gone
     }
 
-    /// Removes only what all groups are done with, and passes over the rest.
+    /// Removes only entries that all groups have acknowledged, and skips the others.
     fn trim_acknowledged(&mut self, trim: Trim, removed: &mut Vec<StreamId>) -> u64 {
         let mut gone = 0;
         let mut from = Some(StreamId::MIN);
@@ -194,10 +190,10 @@ impl Stream {
         gone
     }
 
-    /// The ids of a node's entries that the threshold alone would let go.
+    /// Returns the IDs in a node that the threshold would remove, ignoring references.
     fn surplus_of(&self, master: StreamId, last: StreamId, trim: Trim) -> Vec<StreamId> {
         let most = match trim.threshold {
-            // Only whole nodes go, so a node that reaches over the threshold stays.
+            // Only whole nodes are removed, so a node that straddles the threshold stays.
             Threshold::Length(most) if trim.approximate => self.len.saturating_sub(most),
             _ => u64::MAX,
         };

@@ -1,9 +1,9 @@
-//! In which order the pending entries of a group can be claimed: first those that were given back, then
-//! those that were delivered longest ago.
+//! The order in which pending entries are claimed: released entries first, then by oldest delivery
+//! time.
 //!
-//! To look at all of them takes long if they are many. So a group that is asked once keeps them in this
-//! order from then on; others have no use for it, and pay a word. It follows from what is pending, hence
-//! no snapshot holds it, and a copy of a group begins without.
+//! Sorting a large pending entries list on every claim would be slow. A group therefore builds this
+//! index on first use and maintains it afterwards; other groups pay one word. The index is derived
+//! state, so snapshots and clones omit it.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -11,16 +11,16 @@ use alloc::vec::Vec;
 
 use super::{Group, Stream, StreamId};
 
-/// The place of an entry among the others.
+/// The sort key of a pending entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Turn {
-    /// It was given back, behind so many others.
+    /// Released, at this position in release order.
     Released(u64),
-    /// It was delivered at this time, in milliseconds since the Unix epoch.
+    /// Delivered at this time, in milliseconds since the Unix epoch.
     Delivered(i64),
 }
 
-/// The entries by their places, if anybody has asked for them.
+/// The pending entries in claim order, if the index has been built.
 #[derive(Debug, Default)]
 #[allow(clippy::box_collection, reason = "an absent set takes one word instead of three")]
 pub(super) struct Turns(Option<Box<BTreeSet<(Turn, StreamId)>>>);
@@ -38,34 +38,30 @@ impl FromIterator<(Turn, StreamId)> for Turns {
 }
 
 impl Turns {
-    /// Whether somebody has asked.
     #[inline]
     pub fn are_kept(&self) -> bool {
         self.0.is_some()
     }
 
-    /// An entry has its place from now on.
     pub fn insert(&mut self, turn: Turn, id: StreamId) {
         if let Some(all) = &mut self.0 {
             all.insert((turn, id));
         }
     }
 
-    /// An entry has lost its place.
     pub fn remove(&mut self, turn: Turn, id: StreamId) {
         if let Some(all) = &mut self.0 {
             all.remove(&(turn, id));
         }
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |all| all.len())
     }
 
-    /// The entries that nobody has touched since `latest_ms`.
+    /// Iterates over the entries last delivered at or before `latest_ms`.
     fn until(&self, latest_ms: i64) -> impl Iterator<Item = (Turn, StreamId)> {
-        // What was given back counts as delivered at the beginning of time.
+        // Released entries count as delivered at time 0.
         let first = if latest_ms < 0 { Turn::Delivered(i64::MIN) } else { Turn::Released(0) };
         let all = self.0.iter().flat_map(move |all| all.range((first, StreamId::MIN)..));
         all.copied().take_while(move |(turn, _)| *turn <= Turn::Delivered(latest_ms))
@@ -73,8 +69,8 @@ impl Turns {
 }
 
 impl Stream {
-    /// The first `most` pending entries of a group that nobody has touched since `latest_ms`, in the order
-    /// of their turns. Those that are no longer in the stream are passed over, and not looked at again.
+    /// Returns up to `limit` pending entries last delivered at or before `latest_ms`, in claim
+    /// order. Entries deleted from the stream are skipped and dropped from the index.
     pub fn claimable(&mut self, group: &[u8], latest_ms: i64, most: usize) -> Vec<StreamId> {
         let Some(mut turns) = self.group_mut(group).map(Group::take_turns) else {
             return Vec::new();
@@ -91,7 +87,7 @@ impl Stream {
             }
         }
         gone.into_iter().for_each(|(turn, id)| turns.remove(turn, id));
-        self.group_mut(group).expect("it was just seen").keep_turns(turns);
+        self.group_mut(group).expect("the group exists").keep_turns(turns);
         found
     }
 }
@@ -141,12 +137,12 @@ mod tests {
         assert!(stream.remove(id(5)) && stream.remove(id(2)));
         assert_eq!(stream.claimable(b"g", 10, 1), [id(3)]);
         let turns = &group(&mut stream).take_turns();
-        assert_eq!(turns.len(), 4, "what is gone was seen once");
+        assert_eq!(turns.len(), 4, "a deleted entry is dropped from the index once seen");
         assert!(stream.claimable(b"none", 10, 1).is_empty());
     }
 
     proptest! {
-        /// A copy begins without, and makes the order anew.
+        /// A clone has no index and rebuilds it, which gives the reference order.
         #[test]
         fn the_order_that_is_kept_is_that_of_all_pending_entries(
             steps in prop::collection::vec((0..9, 1..12_u64, 0..3_usize, 0..50_i64), 1..80)

@@ -1,12 +1,12 @@
-//! Numbers in as many bytes as they need: seven bits a byte, the lowest first, the high bit set in
-//! all bytes but the last.
+//! LEB128 varints: seven bits per byte, least significant first, with the high bit set in all but
+//! the last byte.
 
 use alloc::vec::Vec;
 
-/// The most digits of a 64-bit number.
+/// Maximum number of decimal digits in a `u64`.
 pub(super) const NUMBER_BYTES: usize = 20;
 
-/// The most bytes of a number.
+/// Maximum length of a varint.
 const LONGEST: usize = 10;
 
 /// Appends a number.
@@ -16,7 +16,7 @@ pub(super) fn push(value: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&bytes[..len]);
 }
 
-/// A number's bytes, and how many there are.
+/// Returns the encoded bytes and their count.
 #[inline]
 pub(super) fn encode(mut value: u64) -> ([u8; LONGEST], usize) {
     let (mut bytes, mut len) = ([0; LONGEST], 1);
@@ -29,7 +29,7 @@ pub(super) fn encode(mut value: u64) -> ([u8; LONGEST], usize) {
     (bytes, len)
 }
 
-/// The number that begins at `at`, and where it ends.
+/// Decodes the varint at `at`, and returns it with its end offset.
 #[inline]
 pub(super) fn read(bytes: &[u8], mut at: usize) -> (u64, usize) {
     let (mut value, mut shift) = (0, 0);
@@ -44,7 +44,7 @@ pub(super) fn read(bytes: &[u8], mut at: usize) -> (u64, usize) {
     }
 }
 
-/// The number whose bytes stand in reverse before `at`, and where they begin.
+/// Decodes a varint stored in reverse before `at`, and returns it with its start offset.
 #[inline]
 pub(super) fn read_backwards(bytes: &[u8], mut at: usize) -> (u64, usize) {
     let (mut value, mut shift) = (0, 0);
@@ -59,13 +59,12 @@ pub(super) fn read_backwards(bytes: &[u8], mut at: usize) -> (u64, usize) {
     }
 }
 
-/// A difference as a number that is small if the difference is, whatever its sign.
+/// Zigzag-encodes a signed delta, so that small magnitudes yield small numbers.
 #[inline]
 pub(super) const fn fold(difference: i64) -> u64 {
     (difference << 1 ^ difference >> 63) as u64
 }
 
-/// The difference that [`fold`] made this of.
 #[inline]
 pub(super) const fn unfold(folded: u64) -> i64 {
     (folded >> 1) as i64 ^ -((folded & 1) as i64)

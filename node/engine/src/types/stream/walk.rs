@@ -1,4 +1,4 @@
-//! Walking over the entries of a stream, from either end of a range.
+//! Forward and backward iterators over a range of stream entries.
 
 use alloc::collections::btree_map::{BTreeMap, Range};
 
@@ -9,7 +9,7 @@ use super::node::{Entry, Node};
 #[derive(Clone, Debug)]
 pub struct Forwards<'a> {
     nodes: Range<'a, StreamId, Node>,
-    /// The node that is being walked, and where its next entry begins.
+    /// The current node, and the offset of its next entry.
     open: Option<(StreamId, &'a Node, usize)>,
     start: StreamId,
     end: StreamId,
@@ -19,7 +19,7 @@ pub struct Forwards<'a> {
 #[derive(Clone, Debug)]
 pub struct Backwards<'a> {
     nodes: Range<'a, StreamId, Node>,
-    /// The node that is being walked, and where its next entry ends.
+    /// The current node, and the end offset of its next entry.
     open: Option<(StreamId, &'a Node, usize)>,
     start: StreamId,
     end: StreamId,
@@ -32,7 +32,7 @@ fn nodes_of(
     end: StreamId,
 ) -> Range<'_, StreamId, Node> {
     let from = nodes.range(..=start).next_back().map_or(start, |(&master, _)| master);
-    // An empty range may not end before it begins.
+    // `BTreeMap::range` panics if the end precedes the start.
     nodes.range(from..=end.max(from))
 }
 

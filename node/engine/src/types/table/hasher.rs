@@ -6,7 +6,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::types::packed::{Encoded, element};
 
-/// The longest encoded key that is put together on the stack, to be hashed in one piece.
+/// Keys up to this size are assembled on the stack and hashed in one call.
 const SHORT_MAX: usize = 64;
 
 /// SipHash-1-3 under the shard's seed, over the encoded key.

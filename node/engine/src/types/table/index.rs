@@ -1,4 +1,4 @@
-//! From a key's hash to the number of its entry, growing by one part at a time.
+//! Maps a key's hash to its entry number, and grows one part at a time.
 //!
 //! This is linear hashing over a handful of small hash tables, the *parts*. With `2^k + j` parts,
 //! the first `j` parts have been split and their hashes take `k + 1` bits to tell where they
@@ -49,11 +49,11 @@ impl Index {
         self.len += 1;
     }
 
-    /// Makes room for so many numbers, if there are none yet, so that none will have to be moved.
+    /// Preallocates an empty index so that inserting `numbers` entries rehashes nothing.
     pub fn reserve(&mut self, numbers: usize) {
         if self.parts.is_empty() {
             let parts = numbers.div_ceil(PART_LOAD).next_power_of_two();
-            // Chance gives some parts more than others.
+            // Leave slack, because entries are not spread perfectly evenly.
             let each = numbers / parts + if parts > 1 { PART_LOAD / 16 } else { 0 };
             self.parts = (0..parts).map(|_| HashTable::with_capacity(each)).collect();
         }
@@ -74,7 +74,7 @@ impl Index {
         *found.expect("every entry is indexed") = to;
     }
 
-    /// Gives memory back after removals, one part at a time.
+    /// Releases memory after removals, one part at a time.
     pub fn give_back(&mut self, rehash: impl Fn(u32) -> u64) {
         if self.len >= self.parts.len() * (PART_LOAD / 4) {
             return;
@@ -90,25 +90,24 @@ impl Index {
         }
     }
 
-    /// How many bytes of memory the parts take.
+    /// Returns the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.parts.capacity() * size_of::<HashTable<u32>>()
             + self.parts.iter().map(HashTable::allocation_size).sum::<usize>()
     }
 
-    /// Asks for the header of the part that a hash belongs to.
+    /// Prefetches the header of the part that holds `hash`.
     #[inline]
     pub fn prefetch_part(&self, hash: u64) {
         prefetch(self.parts.as_ptr().wrapping_add(self.part_of(hash)));
     }
 
-    /// How many parts there are.
     pub fn pieces(&self) -> usize {
         self.parts.len()
     }
 
-    /// The part that a hash belongs to. Within a part, hashbrown looks at the lowest and at the
-    /// highest bits; the parts are told apart by those from the middle.
+    /// Returns the part for a hash. Uses the middle bits, because hashbrown uses the lowest and the
+    /// highest.
     #[inline]
     fn part_of(&self, hash: u64) -> usize {
         let parts = self.parts.len();
@@ -140,8 +139,8 @@ impl Index {
     }
 }
 
-/// The numbers of a part, ascending. Whoever hashes them again reads the records, which a walk in
-/// order finds in the cache thirty times out of thirty-two.
+/// Returns a part's entry numbers in ascending order, so that rehashing reads the records
+/// sequentially.
 fn in_order(part: HashTable<u32>) -> Vec<u32> {
     let mut numbers: Vec<u32> = part.into_iter().collect();
     numbers.sort_unstable();
@@ -181,7 +180,7 @@ mod tests {
     #[test]
     fn no_insertion_and_no_removal_moves_more_than_a_part() {
         const COUNT: u32 = 300_000;
-        // A moved number is one whose hash is asked for again.
+        // Count a move whenever an entry is rehashed.
         let moved = Cell::new(0);
         let rehash = |at: u32| {
             moved.set(moved.get() + 1);
@@ -194,7 +193,7 @@ mod tests {
             assert!(moved.get() <= 4 * PART_LOAD, "{} moved for number {at}", moved.get());
             all += moved.get();
         }
-        assert!(all > COUNT as usize, "they are counted");
+        assert!(all > COUNT as usize, "the test observes moves");
         assert!((0..COUNT).all(|at| index.find(hash_of(at), |&found| found == at) == Some(at)));
         for at in (0..COUNT).rev() {
             moved.set(0);
@@ -202,6 +201,6 @@ mod tests {
             index.give_back(rehash);
             assert!(moved.get() <= 4 * PART_LOAD, "{} moved after number {at}", moved.get());
         }
-        assert!(index.heap_bytes() < 64 * PART_LOAD, "memory is given back");
+        assert!(index.heap_bytes() < 64 * PART_LOAD, "memory is released");
     }
 }

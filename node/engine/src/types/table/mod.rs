@@ -1,16 +1,17 @@
-//! The form of a big hash or set: entries in insertion order, and an index over their keys.
+//! The `hashtable` encoding of hashes and sets: entries in insertion order, and an index over their
+//! keys.
 //!
 //! ```text
 //! records   chunk of 32 entries │ chunk of 32 entries │ …      in order, packed
 //! index     part │ part │ …                                    key hash → number of the entry
 //! ```
 //!
-//! An entry costs its packed elements, about 3 bytes in its chunk, and 6 to 12 bytes in the
-//! index, which stores no hashes. The order is that of insertion; a removed entry is replaced by
-//! the last one. It is a function of the history alone: no capacity and no hash has a say in it.
+//! An entry costs its packed elements, about 3 bytes in its chunk, and 6 to 12 bytes in the index,
+//! which stores no hashes. Entries are in insertion order, and a removed entry is replaced by the
+//! last one. The order depends only on the history, not on capacities or hashes.
 //!
-//! Nothing here ever stops to rehash everything: the index grows by one part at a time, and of the
-//! records nothing but the list of chunks ever moves.
+//! There is never a full rehash: the index grows one part at a time, and growing the records moves
+//! only the list of chunks.
 
 mod hasher;
 mod index;
@@ -22,40 +23,39 @@ pub(crate) use self::search::Search;
 use super::packed::{Element, Encoded, element, words};
 use super::records::Records;
 
-/// Entries of `WORDS` elements each; the first element of an entry is its key.
+/// Entries of `WIDTH` elements each; the first element of an entry is its key.
 #[derive(Clone, Debug)]
-pub(in crate::types) struct Table<const WORDS: usize> {
+pub(in crate::types) struct Table<const WIDTH: usize> {
     hasher: Hasher,
     index: Index,
     records: Records,
 }
 
-impl<const WORDS: usize> Table<WORDS> {
+impl<const WIDTH: usize> Table<WIDTH> {
     /// An empty table that hashes its keys under `seed`.
     pub fn new(seed: [u8; 16]) -> Self {
         let hasher = Hasher::new(seed);
         Table { hasher, index: Index::default(), records: Records::default() }
     }
 
-    /// A copy that can be read by number, but not searched. It shares what it can with the original,
-    /// so that it takes little time however many entries there are.
+    /// Returns a copy for a snapshot that shares the records and has no index, so it supports only
+    /// access by entry number.
     pub fn image(&self) -> Self {
         let (hasher, index, records) = (self.hasher, Index::default(), self.records.clone());
         Table { hasher, index, records }
     }
 
-    /// How many entries there are.
     #[inline]
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// How many bytes of memory the entries and the index take, about.
+    /// Estimates the heap memory used, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.index.heap_bytes() + self.records.heap_bytes()
     }
 
-    /// How many allocations the entries and the index take, about; more for very long entries.
+    /// Estimates the number of allocations, counting very long entries as several.
     pub fn pieces(&self) -> usize {
         self.index.pieces() + self.records.pieces()
     }
@@ -66,7 +66,8 @@ impl<const WORDS: usize> Table<WORDS> {
         self.locate(key).ok()
     }
 
-    /// The number of the entry with this key, or the hash that [`Table::push_hashed`] asks for.
+    /// Returns the number of the entry with this key, or else the hash to pass to
+    /// [`Table::push_hashed`].
     #[inline]
     pub fn locate(&self, key: &Encoded<'_>) -> Result<usize, u64> {
         let hash = self.hasher.of_key(key);
@@ -76,31 +77,31 @@ impl<const WORDS: usize> Table<WORDS> {
 
     /// The elements of an entry.
     #[inline]
-    pub fn get(&self, at: usize) -> [Element<'_>; WORDS] {
+    pub fn get(&self, at: usize) -> [Element<'_>; WIDTH] {
         words(self.records.get(at))
     }
 
-    /// Appends an entry whose key is not there yet.
-    pub fn push(&mut self, entry: &[Encoded<'_>; WORDS]) {
+    /// Appends an entry. Its key must not exist.
+    pub fn push(&mut self, entry: &[Encoded<'_>; WIDTH]) {
         self.push_hashed(self.hasher.of_key(&entry[0]), entry);
     }
 
-    /// Appends an entry whose key is not there yet and has this hash.
-    pub fn push_hashed(&mut self, hash: u64, entry: &[Encoded<'_>; WORDS]) {
-        let at = u32::try_from(self.records.len()).expect("memory ends before 4 billion entries");
+    /// Like [`Table::push`], with the key's hash precomputed.
+    pub fn push_hashed(&mut self, hash: u64, entry: &[Encoded<'_>; WIDTH]) {
+        let at = u32::try_from(self.records.len()).expect("a table has fewer than 2^32 entries");
         let size = entry.iter().map(Encoded::len).sum();
         self.records.push(size, |bytes| entry.iter().for_each(|element| element.append(bytes)));
         let (hasher, records) = (self.hasher, &self.records);
         self.index.insert(hash, at, |at| hasher.of_record(records.get(at as usize)));
     }
 
-    /// Makes room in the index of a table without entries for so many.
+    /// Preallocates the index of an empty table.
     pub fn reserve(&mut self, entries: usize) {
         self.index.reserve(entries);
     }
 
-    /// Appends an entry, unless its key is there already; then false.
-    pub fn append(&mut self, entry: &[Encoded<'_>; WORDS]) -> bool {
+    /// Appends an entry. Returns false if its key exists.
+    pub fn append(&mut self, entry: &[Encoded<'_>; WIDTH]) -> bool {
         let Err(hash) = self.locate(&entry[0]) else { return false };
         self.push_hashed(hash, entry);
         true
@@ -126,14 +127,14 @@ impl<const WORDS: usize> Table<WORDS> {
         self.index.give_back(|at| hasher.of_record(records.get(at as usize)));
     }
 
-    /// Asks for the memory that a search for this key begins in.
+    /// Starts prefetching a lookup of `key`.
     #[inline]
     pub fn begin_search(&self, key: &Encoded<'_>) -> Search<'_> {
         Search::begin(self, key)
     }
 
     /// All entries in order.
-    pub fn iter(&self) -> impl Iterator<Item = [Element<'_>; WORDS]> {
+    pub fn iter(&self) -> impl Iterator<Item = [Element<'_>; WIDTH]> {
         self.records.iter().map(words)
     }
 }

@@ -1,25 +1,25 @@
-//! Asks for the memory in which a key will be looked for, step by step; see [`crate::ahead`].
+//! Staged prefetching of a table lookup; see [`crate::prefetch`].
 
 use super::Table;
 use super::index::Index;
 use crate::types::packed::Encoded;
 use crate::types::records::Records;
 
-/// A key that will be looked for.
+/// A lookup that is being prefetched.
 #[derive(Debug)]
 pub(crate) struct Search<'t> {
     index: &'t Index,
     records: &'t Records,
     hash: u64,
-    /// The number of the record that it may be, or of the one that it would become.
+    /// The probable record number, or the table's length if the key seems absent.
     at: usize,
 }
 
 impl<'t> Search<'t> {
-    /// Asks for what the index needs. The table itself is in the cache already.
+    /// Prefetches the index part. The table header should already be cached.
     #[inline]
-    pub(super) fn begin<const WORDS: usize>(
-        table: &'t Table<WORDS>,
+    pub(super) fn begin<const WIDTH: usize>(
+        table: &'t Table<WIDTH>,
         key: &Encoded<'_>,
     ) -> Search<'t> {
         let Table { hasher, index, records } = table;
@@ -29,7 +29,7 @@ impl<'t> Search<'t> {
         Search { index, records, hash, at: records.len() }
     }
 
-    /// Looks into the bucket of the key.
+    /// Probes the index and prefetches the record's segment pointer.
     #[inline]
     pub fn find_number(&mut self) {
         if let Some(at) = self.index.find(self.hash, |_| true) {
@@ -38,13 +38,12 @@ impl<'t> Search<'t> {
         self.records.prefetch_segment(self.at);
     }
 
-    /// Asks for the header of the record's chunk.
+    /// Prefetches the header of the record's chunk.
     #[inline]
     pub fn prefetch_chunk(&self) {
         self.records.prefetch_chunk(self.at);
     }
 
-    /// Asks for the record.
     #[inline]
     pub fn prefetch_record(&self) {
         self.records.prefetch_record(self.at);

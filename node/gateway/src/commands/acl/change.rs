@@ -1,4 +1,4 @@
-//! Changing users: SETUSER, DELUSER, LOAD and SAVE.
+//! `ACL SETUSER`, `DELUSER`, `LOAD` and `SAVE`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -17,13 +17,13 @@ use crate::users::{DEFAULT, Edit, Roster, User, Wrong, change, read_file};
 
 const PER_USER: &str = "O(N). Where N is the number of configured users.";
 pub(super) const EVERYWHERE: &str =
-    "Takes effect on all nodes of the cluster, and stays. Cannot be part of a transaction.";
+    "Applies to all nodes of the cluster and is persisted. Not allowed in a transaction.";
 
 /// ACL SETUSER username [rule …]
 pub(super) const SETUSER: NodeCommand = NodeCommand::new(
     sub(
         "setuser",
-        "Makes or changes a user.",
+        "Creates or modifies a user.",
         &[string("username"), string("rule").optional().multiple()],
     )
     .complexity("O(N). Where N is the number of rules provided.")
@@ -41,18 +41,18 @@ pub(super) const DELUSER: NodeCommand = NodeCommand::new(
 
 /// ACL LOAD
 pub(super) const LOAD: NodeCommand = NodeCommand::new(
-    sub("load", "Makes the users of this node's file those of the cluster.", &[])
+    sub("load", "Replaces the cluster's users with those in this node's ACL file.", &[])
         .complexity(PER_USER)
         .differs(
-            "Takes effect on all nodes of the cluster. A file without the user `default` leaves it \
-             as it is.",
+            "Applies to all nodes of the cluster. If the file has no `default` user, that \
+             user is unchanged.",
         ),
     load,
 );
 
 /// ACL SAVE
 pub(super) const SAVE: NodeCommand = NodeCommand::new(
-    sub("save", "Writes the users to this node's file.", &[]).complexity(PER_USER),
+    sub("save", "Writes the users to this node's ACL file.", &[]).complexity(PER_USER),
     save,
 );
 
@@ -75,11 +75,11 @@ fn setuser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
         let user = known.map_or_else(|| User::new(&name, terms), |user| User::clone(&user));
         let explained = |wrong: Wrong| refusal(Holder::User, &wrong);
         let user = user.with(rules.iter().map(Vec::as_slice), terms).map_err(explained)?;
-        // Roles that only this node's file has go along.
+        // Also replicate the user's roles, which may only exist in this node's file.
         let held = user.roles_among(&gateway.users.roster().roles).map_err(explained)?;
         Ok(Edit { set: Roster::of(Some(user), held), ..Edit::default() })
     };
-    // What is wrong is said at once.
+    // Validate first, so that an invalid rule fails without a proposal.
     edit(cx.gateway)?;
     Ok(agree(cx, edit, |_, reply| reply.ok()))
 }
@@ -91,7 +91,7 @@ fn deluser(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Ou
     Ok(remove(cx, Holder::User, &args))
 }
 
-/// Removes those that a request names, or none if one is a role that somebody has.
+/// Removes the named users or roles. Removes nothing if one of the roles is still assigned.
 pub(super) fn remove(cx: &NodeCx<'_>, holder: Holder, args: &Args<'_>) -> Outcome {
     let names: BTreeSet<Vec<u8>> = args.from(2).map(<[u8]>::to_vec).collect();
     let edit = move |gateway: &Gateway| {
@@ -122,7 +122,7 @@ fn load(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome>
     let edit = move |gateway: &Gateway| {
         let mut set = file.clone();
         if !set.users.contains_key(DEFAULT) {
-            // It stays, and so do the roles that it needs.
+            // Keep the current default user and its roles.
             let roles = gateway.users.default().roles_among(&gateway.users.roster().roles);
             for role in roles.unwrap_or_default() {
                 set.roles.entry(role.name.clone()).or_insert(role);
@@ -144,14 +144,14 @@ fn save(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outc
     let mut text = cx.gateway.users.roster().lines(Wording::Exact).join(&b'\n');
     text.push(b'\n');
     config.write_aclfile(&text).map_err(|error| {
-        tracing::warn!("ACL SAVE: {error}");
+        tracing::warn!(%error, "ACL SAVE failed");
         NOT_SAVED
     })?;
     reply.ok();
     Ok(Outcome::Done)
 }
 
-/// Has the cluster agree to a change, and answers then.
+/// Commits an edit through the topology group and then replies.
 pub(super) fn agree(
     cx: &NodeCx<'_>,
     edit: impl Fn(&Gateway) -> Result<Edit> + 'static,

@@ -11,15 +11,14 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 pub(super) const LOG: NodeCommand = NodeCommand::new(
     sub(
         "log",
-        "Shows who was refused what.",
+        "Lists recent ACL denials and authentication failures.",
         &[one_of("operation", &[integer("count"), token("reset", "RESET")]).optional()],
     )
     .complexity("O(N) with N being the number of entries shown.")
-    .differs("Each node knows of its own clients."),
+    .differs("Each node logs only its own clients."),
     log,
 );
 
-/// How many are shown if nobody says how many.
 const SHOWN: i64 = 10;
 
 fn log(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {

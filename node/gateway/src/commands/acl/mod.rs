@@ -1,4 +1,4 @@
-//! ACL: who may do what. What users are is in [`crate::users`].
+//! The `ACL` commands. Users and roles are implemented in [`crate::users`].
 
 mod change;
 mod log;
@@ -22,7 +22,7 @@ const ADMIN: Flags = OPEN.or(Flags::ADMIN);
 
 /// ACL subcommand
 const ACL: NodeCommand = NodeCommand::container(
-    Spec::new("acl", Group::Server, "6.0.0", "Knows who may do what.")
+    Spec::new("acl", Group::Server, "6.0.0", "A container for access control list commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -52,7 +52,7 @@ const CAT: NodeCommand = NodeCommand::new(
 
 /// ACL GENPASS [bits]
 const GENPASS: NodeCommand = NodeCommand::new(
-    sub("genpass", "Makes a password.", &[integer("bits").optional()]).flags(OPEN),
+    sub("genpass", "Generates a random password.", &[integer("bits").optional()]).flags(OPEN),
     genpass,
 );
 
@@ -90,16 +90,16 @@ const LINES: &[&str] = &[
     "WHOAMI",
     "    Return the current connection username.",
     "SETROLE <role> [<rule> ...]",
-    "    Create or modify a role, which SETUSER gives to users by role=<role>,...",
+    "    Create or modify a role. Assign it with SETUSER role=<role>,...",
     "GETROLE <role>",
     "    Get the role's rules and users.",
     "DELROLE <role> [<role> ...]",
-    "    Delete roles that no user has.",
+    "    Delete roles that are not assigned to any user.",
     "ROLES",
     "    List the names of all roles.",
 ];
 
-/// The bits of a password that nobody gives a length, and those of the longest one.
+/// Default and maximum length of a generated password, in bits.
 const BITS: (i64, i64) = (256, 4096);
 const BITS_PER_DIGIT: usize = 4;
 

@@ -23,7 +23,7 @@ const fn sub(name: &'static str, summary: &'static str, args: &'static [Arg]) ->
 pub(super) const SETROLE: NodeCommand = NodeCommand::new(
     sub(
         "setrole",
-        "Makes or changes a role.",
+        "Creates or modifies a role.",
         &[string("role"), string("rule").optional().multiple()],
     )
     .differs(EVERYWHERE),
@@ -32,14 +32,14 @@ pub(super) const SETROLE: NodeCommand = NodeCommand::new(
 
 /// ACL GETROLE role
 pub(super) const GETROLE: NodeCommand = NodeCommand::new(
-    sub("getrole", "Describes a role, and names who has it.", &[string("role")])
-        .differs("Rights are the same in all databases, which are not named."),
+    sub("getrole", "Returns a role's rules and users.", &[string("role")])
+        .differs("Permissions apply to all databases, so none are listed."),
     getrole,
 );
 
 /// ACL DELROLE role [role …]
 pub(super) const DELROLE: NodeCommand = NodeCommand::new(
-    sub("delrole", "Removes roles that nobody has.", &[string("role").multiple()])
+    sub("delrole", "Deletes roles that are not assigned to any user.", &[string("role").multiple()])
         .differs(EVERYWHERE),
     |cx, args, _| Ok(remove(cx, Holder::Role, &args)),
 );

@@ -1,4 +1,4 @@
-//! Looking at users: GETUSER, LIST, USERS, WHOAMI and DRYRUN.
+//! `ACL GETUSER`, `LIST`, `USERS`, `WHOAMI` and `DRYRUN`.
 
 use quoris_engine::access::{Rights, Selector, Wording};
 use quoris_engine::spec::{Flags, Group, Spec, string};
@@ -33,17 +33,17 @@ pub(super) const USERS: NodeCommand = NodeCommand::new(
 
 /// ACL WHOAMI
 pub(super) const WHOAMI: NodeCommand =
-    NodeCommand::new(sub("whoami", "Names the connection's user.", &[]).flags(OPEN), whoami);
+    NodeCommand::new(sub("whoami", "Returns the connection's user name.", &[]).flags(OPEN), whoami);
 
 /// ACL DRYRUN username command [arg …]
 pub(super) const DRYRUN: NodeCommand = NodeCommand::new(
-    Spec::new("dryrun", Group::Server, "7.0.0", "Says whether a user may run a command.")
+    Spec::new("dryrun", Group::Server, "7.0.0", "Checks whether a user may run a command.")
         .sub_args(&[string("username"), string("command"), string("arg").optional().multiple()])
         .flags(ADMIN),
     dryrun,
 );
 
-/// Words of `ACL DRYRUN username` before the request.
+/// Number of arguments before the tested command: `ACL DRYRUN username`.
 const OWN_WORDS: usize = 3;
 
 fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -51,7 +51,7 @@ fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
         reply.null();
         return Ok(Outcome::Done);
     };
-    // Who has no roles is described as Redis does it.
+    // For a user without roles, the reply is the same as in Redis.
     let has_roles = !user.roles.is_empty();
     reply.map(6 + usize::from(has_roles));
     reply.bulk(b"flags");
@@ -67,7 +67,7 @@ fn getuser(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(Outcome::Done)
 }
 
-/// Four pairs of a map.
+/// Writes four map entries: `commands`, `keys`, `channels` and `selectors`.
 pub(super) fn write_rights(rights: &Rights, reply: &mut Writer<'_>) {
     write(rights.root(), reply);
     reply.bulk(b"selectors");
@@ -132,7 +132,7 @@ fn dryrun(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     Ok(Outcome::Done)
 }
 
-/// The number of the command that a request names, if clients know one.
+/// Returns the registry index of the named command, or `None` if it is unknown or internal.
 fn number_of(gateway: &Gateway, request: &Args<'_>) -> Result<Option<u16>> {
     let catalogue = gateway.registry.catalogue();
     let Some((_, command)) = catalogue.table().find(&request[0]) else { return Ok(None) };

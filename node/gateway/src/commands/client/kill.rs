@@ -57,7 +57,7 @@ const ID_TOO_LOW: CommandError = CommandError::fixed("ERR client-id should be gr
 const BAD_AGE: CommandError = CommandError::fixed("ERR maxage is not an integer or out of range");
 const AGE_TOO_LOW: CommandError = CommandError::fixed("ERR maxage should be greater than 0");
 
-/// Which clients are meant: those that everything given applies to.
+/// Selects the clients that match all given conditions.
 #[derive(Debug, PartialEq, Eq)]
 struct Filter {
     id: Option<u64>,
@@ -80,7 +80,7 @@ impl Filter {
         skip_me: true,
     };
 
-    /// Reads pairs of names and values.
+    /// Parses name and value pairs.
     fn parse<'a>(
         mut words: impl Iterator<Item = &'a [u8]>,
         is_user: impl Fn(&[u8]) -> bool,

@@ -13,9 +13,9 @@ use crate::tracking::Mode;
 
 /// Appends a client's line, with all fields of Redis 8 in its order.
 ///
-/// Replies lie in one buffer here, so that there is no list of them (`oll`, `omem`). What a client
-/// sends is read into a buffer that serves all, and so are its replies written, unless one of them has
-/// to be kept: a client at rest has no buffers at all.
+/// Replies are kept in a single buffer, so the reply list fields (`oll`, `omem`) are always 0.
+/// Input and output buffers are shared or pooled unless data has to be retained, so an idle client
+/// has none.
 pub(super) fn write(session: &Session, registry: &Registry, watch: &Watch<'_>, out: &mut String) {
     let seconds = |since_ms: u64| watch.now_ms.saturating_sub(since_ms) / 1000;
     let running = session.running_bytes.get();
@@ -82,7 +82,7 @@ pub(super) fn write(session: &Session, registry: &Registry, watch: &Watch<'_>, o
     out.push('\n');
 }
 
-/// The letters of a client's state, in Redis's order; `N` for none.
+/// Returns the client's flag letters in Redis's order, or `N` if there are none.
 fn flags(session: &Session, watch: &Watch<'_>) -> String {
     let track = session.tracking.borrow();
     let states = [

@@ -1,4 +1,4 @@
-//! CLIENT: who is connected, and what becomes of them.
+//! The `CLIENT` commands, which inspect and control connections.
 
 mod kill;
 mod line;
@@ -30,7 +30,7 @@ const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> 
 
 /// CLIENT subcommand
 const CLIENT: NodeCommand = NodeCommand::container(
-    Spec::new("client", Group::Connection, "2.4.0", "Knows and rules the clients.")
+    Spec::new("client", Group::Connection, "2.4.0", "A container for client connection commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -69,7 +69,7 @@ const LINES: &[&str] = &[
     "CACHING (YES|NO)",
     "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
     "CAPA <option> [options...]",
-    "    Tell what the client is capable of.",
+    "    Announce the client's capabilities.",
     "GETREDIR",
     "    Return the client ID we are redirecting to when tracking is enabled.",
     "GETNAME",
@@ -134,15 +134,14 @@ fn show_help(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<
     Ok(Outcome::Done)
 }
 
-/// The kinds of clients that `TYPE` tells apart.
+/// The values of the `TYPE` filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientType {
     Normal,
-    /// Nobody: replication is not a client's business here.
+    /// Matches no client: replication from a master does not use a client session.
     Master,
-    /// Servers of another kind that follow this node.
+    /// Redis replicas (`PSYNC`).
     Replica,
-    /// Those that have subscribed.
     PubSub,
 }
 
@@ -174,7 +173,7 @@ impl ClientType {
     }
 }
 
-/// A client as `CLIENT LIST` describes it, without the end of the line.
+/// Returns a client's `CLIENT LIST` line without the trailing newline.
 pub(crate) fn describe(gateway: &Gateway, session: &Session) -> String {
     let watch = Watch { observe: &gateway.observe, now_ms: gateway.clock.unix_ms() };
     let mut text = String::new();
@@ -183,7 +182,7 @@ pub(crate) fn describe(gateway: &Gateway, session: &Session) -> String {
     text
 }
 
-/// What the formatter has to know beside the session.
+/// Node state needed to format a client's line.
 struct Watch<'a> {
     observe: &'a Observe,
     now_ms: u64,

@@ -1,4 +1,4 @@
-//! What a client says and asks about its own connection.
+//! `CLIENT` subcommands that read or change the current connection.
 
 use quoris_engine::spec::{Arg, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
@@ -14,9 +14,9 @@ const SWITCH: Arg = one_of("enabled", &[token("on", "ON"), token("off", "OFF")])
 
 /// CLIENT CAPA capability [capability …]
 pub(super) const CAPA: NodeCommand = NodeCommand::new(
-    sub("capa", "8.0.0", "Tells what the client is capable of.")
+    sub("capa", "8.0.0", "Announces the client's capabilities.")
         .sub_args(&[string("capability").multiple()])
-        .differs("Not used: clients are redirected as in a cluster."),
+        .differs("Has no effect: clients are always redirected as in a cluster."),
     capa,
 );
 
@@ -26,19 +26,19 @@ pub(super) const GETNAME: NodeCommand =
 
 /// CLIENT ID
 pub(super) const ID: NodeCommand =
-    NodeCommand::new(sub("id", "5.0.0", "Returns the connection's number."), id);
+    NodeCommand::new(sub("id", "5.0.0", "Returns the connection's ID."), id);
 
 /// CLIENT IMPORT-SOURCE ON|OFF
 pub(super) const IMPORT_SOURCE: NodeCommand = NodeCommand::new(
     sub("import-source", "8.1.0", "Marks the connection as one that imports data.")
         .sub_args(&[SWITCH])
-        .differs("Always refused, as by a server that is not in import mode: there is none."),
+        .differs("Always rejected: there is no import mode."),
     import_source,
 );
 
 /// CLIENT NO-EVICT ON|OFF
 pub(super) const NO_EVICT: NodeCommand = NodeCommand::new(
-    sub("no-evict", "7.0.0", "Spares the connection when clients use too much memory.")
+    sub("no-evict", "7.0.0", "Exempts the connection from client eviction.")
         .sub_args(&[SWITCH])
         .flags(ADMIN),
     no_evict,
@@ -46,14 +46,14 @@ pub(super) const NO_EVICT: NodeCommand = NodeCommand::new(
 
 /// CLIENT NO-TOUCH ON|OFF
 pub(super) const NO_TOUCH: NodeCommand = NodeCommand::new(
-    sub("no-touch", "7.2.0", "Lets the connection read without counting as a use of keys.")
+    sub("no-touch", "7.2.0", "Stops the connection's reads from updating the LRU/LFU data of keys.")
         .sub_args(&[SWITCH]),
     no_touch,
 );
 
 /// CLIENT REPLY ON|OFF|SKIP
 pub(super) const REPLY: NodeCommand = NodeCommand::new(
-    sub("reply", "3.2.0", "Says which replies the client wants.").sub_args(&[one_of(
+    sub("reply", "3.2.0", "Controls whether the server replies to commands.").sub_args(&[one_of(
         "action",
         &[token("on", "ON"), token("off", "OFF"), token("skip", "SKIP")],
     )]),
@@ -62,15 +62,15 @@ pub(super) const REPLY: NodeCommand = NodeCommand::new(
 
 /// CLIENT SETINFO LIB-NAME|LIB-VER|TRACEPARENT value
 pub(super) const SETINFO: NodeCommand = NodeCommand::new(
-    sub("setinfo", "7.2.0", "Tells what the client is made of.")
+    sub("setinfo", "7.2.0", "Sets information about the client library.")
         .sub_args(&[one_of(
             "attr",
             &[string("libname").after("LIB-NAME"), string("libver").after("LIB-VER")],
         )])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .differs(
-            "`TRACEPARENT` names the trace that the connection's next commands belong to, as W3C's \
-             Trace Context has it; an empty one ends that.",
+            "`TRACEPARENT` sets the W3C Trace Context parent of the connection's subsequent \
+             commands; an empty value clears it.",
         ),
     setinfo,
 );
@@ -84,7 +84,7 @@ pub(super) const SETNAME: NodeCommand = NodeCommand::new(
 );
 
 fn capa(_: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    // Words that are not known are for servers to come.
+    // Unknown capabilities are accepted for forward compatibility.
     reply.ok();
     Ok(Outcome::Done)
 }
@@ -163,7 +163,8 @@ fn set_parent(cx: &mut NodeCx<'_>, text: &[u8], reply: &mut Writer<'_>) -> Resul
     let parent = if text.is_empty() { Ok(None) } else { Parent::parse(text) };
     let parent = parent.map_err(|()| {
         CommandError::fixed(
-            "ERR traceparent has to be like 00-<32 digits>-<16 digits>-<2 digits>, in hexadecimal",
+            "ERR traceparent must have the form 00-<32 digits>-<16 digits>-<2 digits>, in \
+             hexadecimal",
         )
     })?;
     cx.gateway.trace_for(cx.session, parent);

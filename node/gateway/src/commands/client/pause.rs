@@ -12,12 +12,12 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::replies;
 use crate::waits::Pause;
 
-/// Longer than anybody will wait: a third of a century.
+/// About 32 years. The cap keeps the deadline from overflowing.
 const LONGEST: Duration = Duration::from_secs(1_000_000_000);
 
 /// CLIENT PAUSE timeout [WRITE | ALL]
 pub(super) const PAUSE: NodeCommand = NodeCommand::new(
-    sub("pause", "3.0.0", "Holds commands back for a while.")
+    sub("pause", "3.0.0", "Suspends command processing.")
         .sub_args(&[
             integer("timeout"),
             one_of("mode", &[token("write", "WRITE"), token("all", "ALL")]).optional(),
@@ -28,7 +28,7 @@ pub(super) const PAUSE: NodeCommand = NodeCommand::new(
 
 /// CLIENT UNPAUSE
 pub(super) const UNPAUSE: NodeCommand = NodeCommand::new(
-    sub("unpause", "6.2.0", "Lets commands go on that were held back.")
+    sub("unpause", "6.2.0", "Resumes paused clients.")
         .flags(ADMIN)
         .complexity("O(N) Where N is the number of paused clients"),
     unpause,

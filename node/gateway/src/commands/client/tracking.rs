@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and what belongs to it; what happens behind it is in [`crate::tracking`].
+//! `CLIENT TRACKING` and related subcommands. The implementation is in [`crate::tracking`].
 
 use quoris_engine::spec::{integer, one_of, string, token};
 use quoris_engine::{Args, CommandError, Result, error};
@@ -10,21 +10,21 @@ use crate::tracking::{Mode, Options, Track};
 
 /// CLIENT CACHING YES|NO
 pub(super) const CACHING: NodeCommand = NodeCommand::new(
-    sub("caching", "6.0.0", "Says whether the keys of the next command are to be tracked.")
+    sub("caching", "6.0.0", "Controls whether the keys of the next command are tracked.")
         .sub_args(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])]),
     caching,
 );
 
 /// CLIENT GETREDIR
 pub(super) const GETREDIR: NodeCommand = NodeCommand::new(
-    sub("getredir", "6.0.0", "Returns the client that is told of changes in place of this one."),
+    sub("getredir", "6.0.0", "Returns the ID of the client that receives this client's invalidations."),
     getredir,
 );
 
 /// CLIENT TRACKING ON|OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN]
 /// [OPTOUT] [NOLOOP]
 pub(super) const TRACKING: NodeCommand = NodeCommand::new(
-    sub("tracking", "6.0.0", "Begins or ceases to tell the client of changes to what it caches.")
+    sub("tracking", "6.0.0", "Enables or disables server-assisted client-side caching.")
         .sub_args(&[
             one_of("status", &[token("on", "ON"), token("off", "OFF")]),
             integer("client-id").after("REDIRECT").optional(),
@@ -40,7 +40,7 @@ pub(super) const TRACKING: NodeCommand = NodeCommand::new(
 
 /// CLIENT TRACKINGINFO
 pub(super) const TRACKINGINFO: NodeCommand = NodeCommand::new(
-    sub("trackinginfo", "6.2.0", "Tells how the client is told of changes."),
+    sub("trackinginfo", "6.2.0", "Returns the connection's client-side caching settings."),
     trackinginfo,
 );
 
@@ -70,9 +70,9 @@ const NO_WITHOUT_OPTOUT: CommandError = CommandError::fixed(
     "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
 );
 
-/// The options as they were given.
+/// The options of `CLIENT TRACKING`, before validation.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a word that may be given or not")]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent command option")]
 struct Given {
     redirect: u64,
     broadcast: bool,
@@ -83,7 +83,7 @@ struct Given {
 }
 
 impl Given {
-    /// Reads the words behind ON or OFF. `exists` tells whether there is a client.
+    /// Parses the arguments after `ON` or `OFF`. `exists` checks a client ID.
     fn parse<'a>(
         mut words: impl Iterator<Item = &'a [u8]>,
         exists: impl Fn(u64) -> bool,
@@ -111,7 +111,7 @@ impl Given {
         Ok(given)
     }
 
-    /// Whether the options fit each other and what is in force.
+    /// Validates the options against each other and against the client's current tracking state.
     fn check(self, current: Option<&Track>) -> Result<Options> {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(PREFIX_WITHOUT_BCAST);
@@ -152,7 +152,7 @@ fn overlap(one: &[u8], other: &[u8]) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
-/// A client must not be told of a key twice.
+/// Rejects overlapping prefixes, which would invalidate a key twice.
 fn check_prefixes(prefixes: &[Vec<u8>], current: Option<&Track>) -> Result {
     let refused = |one: &[u8], which: &str, other: &[u8]| {
         let [one, other] = [one, other].map(String::from_utf8_lossy);

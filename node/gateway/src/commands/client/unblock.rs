@@ -1,4 +1,4 @@
-//! CLIENT UNBLOCK: ends another client's wait for a key, or for followers.
+//! `CLIENT UNBLOCK`: unblocks a client that waits on keys or in `WAIT` or `WAITAOF`.
 
 use quoris_engine::spec::{integer, one_of, token};
 use quoris_engine::{Args, CommandError, Result, error};
@@ -11,7 +11,7 @@ use crate::replies;
 
 /// CLIENT UNBLOCK client-id [TIMEOUT | ERROR]
 pub(super) const UNBLOCK: NodeCommand = NodeCommand::new(
-    sub("unblock", "5.0.0", "Ends a client's wait.")
+    sub("unblock", "5.0.0", "Unblocks a blocked client.")
         .sub_args(&[
             integer("client-id"),
             one_of("unblock-type", &[token("timeout", "TIMEOUT"), token("error", "ERROR")])

@@ -1,9 +1,10 @@
-//! `CLUSTER BACKUP`, `CLUSTER BACKUPDATA` and `CLUSTER UNPACK`: what `cluster-cli backup` and
-//! `restore` are made of.
+//! `CLUSTER BACKUP`, `BACKUPINFO`, `BACKUPDATA` and `UNPACK`: the server side of
+//! `cluster-cli backup` and `restore`.
 //!
-//! A backup is a snapshot of the shard, handed out in pieces to the connection that asked for it, and
-//! open for as long as that is. The way back is through clients' requests: a node says which ones make
-//! what is in a file, and the tool sends them to whoever owns the keys now.
+//! A backup is a snapshot of the shard. The connection that requested it downloads it in chunks,
+//! and the file stays open as long as that connection does. A restore uses ordinary commands: a
+//! node converts the file into commands, and `cluster-cli` sends them to the current owners of the
+//! keys.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,13 +20,12 @@ use super::{admin, cluster};
 use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// Handed out at once.
+/// Size limit of one `BACKUPDATA` reply.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// How long a replica may take to have applied what was asked for.
+/// How long a replica may take to apply the log up to the requested offset.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Between two looks at how far it is.
 const LOOK: Duration = Duration::from_millis(5);
 
 const BEHIND: CommandError =
@@ -35,14 +35,14 @@ const NOT_LEADER: CommandError =
 const FAILED: CommandError =
     CommandError::fixed("ERR The snapshot could not be written, see the node's log");
 const NONE: CommandError =
-    CommandError::fixed("ERR No backup was begun on this connection, see CLUSTER BACKUP");
+    CommandError::fixed("ERR No backup was started on this connection, see CLUSTER BACKUP");
 
-/// What a connection copies.
+/// A connection's backup or restore in progress.
 #[derive(Debug)]
 pub(crate) enum Copying {
-    /// A snapshot that it fetches.
+    /// The snapshot that the client is downloading.
     Out(SnapshotFile),
-    /// A file that it brings.
+    /// Parser state of the RDB file that the client is uploading.
     In(Box<Unpacker>),
 }
 
@@ -51,7 +51,7 @@ pub(super) const BACKUP: NodeCommand = NodeCommand::new(
     admin("backup", "7.2.0", "Takes a snapshot of the shard, for this connection to fetch.")
         .differs("Not in Redis: `cluster-cli backup` sends it.")
         .sub_args(&[integer("offset")])
-        .complexity("O(N) where N is the number of keys, beside all other commands"),
+        .complexity("O(N) where N is the number of keys, concurrently with other commands"),
     begin,
 );
 
@@ -65,7 +65,7 @@ pub(super) const BACKUPINFO: NodeCommand = NodeCommand::new(
 
 /// CLUSTER BACKUPDATA position
 pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
-    admin("backupdata", "7.2.0", "Returns a piece of the snapshot that CLUSTER BACKUP has taken.")
+    admin("backupdata", "7.2.0", "Returns a chunk of the snapshot taken by CLUSTER BACKUP.")
         .differs("Not in Redis: `cluster-cli backup` sends it.")
         .sub_args(&[integer("position")])
         .complexity("O(1)"),
@@ -74,7 +74,7 @@ pub(super) const BACKUPDATA: NodeCommand = NodeCommand::new(
 
 /// CLUSTER UNPACK piece
 pub(super) const UNPACK: NodeCommand = NodeCommand::new(
-    admin("unpack", "7.2.0", "Returns the requests that make what is in an RDB file.")
+    admin("unpack", "7.2.0", "Converts an RDB file into the commands that recreate its contents.")
         .differs("Not in Redis: `cluster-cli restore` sends it.")
         .sub_args(&[string("piece")])
         .complexity("O(N) where N is the number of bytes"),
@@ -140,7 +140,7 @@ fn begin(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
     })))
 }
 
-/// A snapshot of at least the entries before `offset`.
+/// Takes a snapshot that includes at least the entries before `offset`.
 async fn take(gateway: &Gateway, offset: u64) -> Result<SnapshotFile> {
     let group = gateway.shard.group();
     let end = Instant::now() + PATIENCE;
@@ -158,7 +158,7 @@ async fn take(gateway: &Gateway, offset: u64) -> Result<SnapshotFile> {
 }
 
 fn failed(problem: &dyn std::error::Error) -> CommandError {
-    tracing::error!("hand out a backup: {problem}");
+    tracing::error!(error = %problem, "failed to read the backup snapshot");
     FAILED
 }
 
@@ -178,7 +178,7 @@ fn fetch(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outc
     })))
 }
 
-/// An empty piece is the end of the file.
+/// An empty chunk marks the end of the file.
 fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
     let mut unpacker = match cx.session.copying.take().map(|copying| *copying) {
@@ -203,7 +203,7 @@ fn unpack(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result
     if !piece.is_empty() {
         *cx.session.copying.borrow_mut() = Some(Box::new(Copying::In(unpacker)));
     }
-    // A request is written like a reply that is an array of strings.
+    // An encoded command is also a valid reply: an array of bulk strings.
     reply.array(count);
     reply.raw(&requests);
     Ok(Outcome::Done)

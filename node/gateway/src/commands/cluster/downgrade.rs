@@ -9,8 +9,8 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 /// CLUSTER DOWNGRADE payload
 ///
-/// Replies with the new payload, 1 if the producer IDs of a stream were left out, and an array of hash
-/// fields alternating with their deadlines.
+/// Replies with the new payload, 1 if a stream's producer IDs were dropped, and an array of hash
+/// fields alternating with their expiration times.
 pub(super) const DOWNGRADE: NodeCommand = NodeCommand::new(
     admin("downgrade", "7.2.0", "Converts a DUMP payload to the format of Redis 7.0.")
         .sub_args(&[string("payload")])

@@ -1,4 +1,4 @@
-//! `CLUSTER DRAIN` and `CLUSTER UNDRAIN`: whether a node leads at all.
+//! `CLUSTER DRAIN` and `CLUSTER UNDRAIN`: whether a node is eligible for leadership.
 
 use quoris_engine::{Args, CommandError, Result};
 use quoris_resp::Writer;
@@ -7,19 +7,19 @@ use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const NOBODY_ELSE: CommandError = CommandError::fixed(
-    "ERR This node is the only one of its shard that votes: nobody can take over from it",
+    "ERR This node is the only voter of its shard, so no other node can take over",
 );
 
 /// CLUSTER DRAIN
 pub(super) const DRAIN: NodeCommand = NodeCommand::new(
-    admin("drain", "7.2.0", "Has this node give up all leadership and take none.")
-        .differs("Not in Redis: in force until `CLUSTER UNDRAIN`, or until the node stops."),
+    admin("drain", "7.2.0", "Transfers all leadership away from this node and keeps it from being elected.")
+        .differs("Not in Redis. Lasts until `CLUSTER UNDRAIN` or until the node stops."),
     drain,
 );
 
 /// CLUSTER UNDRAIN
 pub(super) const UNDRAIN: NodeCommand = NodeCommand::new(
-    admin("undrain", "7.2.0", "Lets this node lead again.").differs("Not in Redis."),
+    admin("undrain", "7.2.0", "Allows this node to become a leader again.").differs("Not in Redis."),
     undrain,
 );
 

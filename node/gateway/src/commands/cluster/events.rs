@@ -1,4 +1,4 @@
-//! `CLUSTER EVENTS` and `CLUSTER SAMPLES`: what this node remembers; see [`quoris_world::journal`].
+//! `CLUSTER EVENTS` and `CLUSTER SAMPLES`: queries of this node's event log and metric history.
 
 use std::rc::Rc;
 
@@ -10,11 +10,11 @@ use quoris_world::journal::{Event, Query, Record, What};
 use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// So many are told if nothing is said about which.
+/// Number of records returned without `COUNT` or `SINCE`.
 const COUNT: usize = 100;
 
 const UNREADABLE: CommandError =
-    CommandError::fixed("TRYAGAIN the journal of this node cannot be read now; see its log");
+    CommandError::fixed("TRYAGAIN this node's event log is currently unreadable; see the server log");
 
 const ARGUMENTS: &[Arg] = &[
     integer("count").after("COUNT").optional(),
@@ -23,18 +23,19 @@ const ARGUMENTS: &[Arg] = &[
 
 const fn looking_back(name: &'static str, summary: &'static str) -> Spec {
     admin(name, "7.2.0", summary)
-        .differs("Not in Redis. Every node tells what it has noted itself; `cluster-cli log events` asks all of them.")
+        .differs("Not in Redis. Each node returns its own records; `cluster-cli log events` queries \
+         all nodes.")
         .sub_args(ARGUMENTS)
         .complexity("O(N) where N is the number of records returned")
 }
 
 /// CLUSTER EVENTS [COUNT count] [SINCE unix-time-ms]
 pub(super) const EVENTS: NodeCommand =
-    NodeCommand::new(looking_back("events", "Tells what has happened, oldest first."), events);
+    NodeCommand::new(looking_back("events", "Returns the node's event log, oldest first."), events);
 
 /// CLUSTER SAMPLES [COUNT count] [SINCE unix-time-ms]
 pub(super) const SAMPLES: NodeCommand = NodeCommand::new(
-    looking_back("samples", "Tells the node's main metrics over the last week, oldest first."),
+    looking_back("samples", "Returns the node's main metrics for the last week, oldest first."),
     samples,
 );
 
@@ -47,7 +48,7 @@ fn events(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
         reply.bulk(b"time");
         reply.integer(record.id.at_ms as i64);
         reply.bulk(b"text");
-        // A later release may have noted what this one does not know.
+        // A newer release may have recorded an event type that this one does not know.
         let text = event.as_ref().map_or_else(|_| record.json.clone(), ToString::to_string);
         reply.bulk(text.as_bytes());
         reply.bulk(b"shared");

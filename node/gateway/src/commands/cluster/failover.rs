@@ -1,12 +1,13 @@
-//! `CLUSTER FAILOVER`: a follower asks to lead its shard.
+//! `CLUSTER FAILOVER`: a follower requests leadership of its shard.
 //!
-//! The leader hands over: it lets the follower catch up, holds new writes back, finishes those under
-//! way, and has the follower elected. So no write is lost or refused, whichever way it is asked for.
+//! The leader performs a leadership transfer: it lets the follower catch up, pauses new writes,
+//! completes those in flight, and triggers the follower's election. No write is lost or rejected,
+//! whichever option is used.
 //!
-//! `FORCE` and `TAKEOVER` go without the leader in Redis. Here too they do where it does not answer:
-//! the follower stands for election as soon as the leader's lease is over, which is the soonest that
-//! anybody can know that no other node answers reads. Neither goes without a majority. A leader that no
-//! majority has elected could lose what was acknowledged, and could not write anything in any case.
+//! In Redis, `FORCE` and `TAKEOVER` bypass the master. Here they do so only if the leader is
+//! unresponsive: the follower campaigns as soon as the leader's lease has expired, the earliest
+//! time at which no other node can still be serving reads. Both options need a quorum. A leader
+//! without one could lose acknowledged writes and could not commit anything.
 
 use std::io::ErrorKind;
 use std::rc::Rc;
@@ -22,11 +23,11 @@ use super::{admin, cluster};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const NO_MAJORITY: CommandError = CommandError::fixed(
-    "ERR This node could not be elected: without a majority of its shard nobody can lead, \
-     whether by FORCE or by TAKEOVER",
+    "ERR This node could not be elected: an election needs a quorum of its shard, even with \
+     FORCE or TAKEOVER",
 );
 const DRAINED: CommandError =
-    CommandError::fixed("ERR This node is drained: CLUSTER UNDRAIN lets it lead again");
+    CommandError::fixed("ERR This node is drained: run CLUSTER UNDRAIN to allow it to lead");
 const RECOVERING: CommandError =
     CommandError::fixed("ERR This node has lost state and cannot lead until it has caught up");
 const NOT_A_REPLICA: CommandError =
@@ -38,7 +39,8 @@ const MASTER_DOWN: CommandError =
 
 /// CLUSTER FAILOVER [FORCE | TAKEOVER]
 pub(super) const FAILOVER: NodeCommand = NodeCommand::new(
-    admin("failover", "3.0.0", "Makes a replica the leader of its shard.").differs("Always a handover that loses nothing; `FORCE` and `TAKEOVER` do without a leader that does not answer, but not without a majority.").sub_args(&[one_of(
+    admin("failover", "3.0.0", "Makes a replica the leader of its shard.").differs("Always a lossless leadership transfer. `FORCE` and `TAKEOVER` work without a responsive \
+     leader, but not without a quorum.").sub_args(&[one_of(
         "options",
         &[token("force", "FORCE"), token("takeover", "TAKEOVER")],
     )
@@ -89,7 +91,7 @@ fn is_forced(args: &Args<'_>) -> Result<bool> {
     }
 }
 
-/// Asks the leader, and does without one that does not answer.
+/// Requests a leadership transfer, and campaigns if the leader is unknown or unresponsive.
 async fn insist(cluster: &Cluster) -> Result {
     let end = Instant::now() + cluster.timing().quorum_timeout();
     let mut backoff = cluster.retry_backoff();
@@ -113,10 +115,10 @@ async fn ask(cluster: &Cluster, leader: NodeId) -> Result {
     match timeout(cluster.timing().failure_timeout(), cluster.ask_to_hand_over(leader)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(refusal)) if refusal.kind() == ErrorKind::PermissionDenied => {
-            Err(CommandError::text(format!("ERR The master does not hand over: {refusal}")))
+            Err(CommandError::text(format!("ERR The master rejected the leadership transfer: {refusal}")))
         }
         Ok(Err(problem)) => {
-            tracing::warn!("ask node {leader} to hand over: {problem}");
+            tracing::warn!(%leader, error = %problem, "failed to request a leadership transfer");
             Err(MASTER_DOWN)
         }
         Err(_) => Err(MASTER_DOWN),

@@ -1,10 +1,8 @@
-//! `CLUSTER FORM`: this node becomes part of a cluster.
+//! `CLUSTER FORM`: joins this node to the cluster that a plan describes.
 //!
-//! The node must be empty, and must not accept a write between the moment it
-//! looks and its restart, or that write would be wiped with the old groups. So
-//! commands are held back first; then the writes under way are waited for; then
-//! it looks; and then the plan is written, which is
-//! [`quoris_cluster`]'s part.
+//! The node must be empty and must accept no write between that check and its restart, because the
+//! restart discards its old Raft groups. The command therefore pauses clients, waits for writes in
+//! flight, checks that the node is empty, and only then has [`quoris_cluster`] persist the plan.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,21 +21,20 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::session::Session;
 use crate::waits::Pause;
 
-/// How long commands are held back at most.
+/// Limit on how long clients are paused.
 const GATE: Duration = Duration::from_secs(30);
-/// How long writes under way may take.
+/// How long to wait for writes in flight.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How often they are looked at.
 const LOOK: Duration = Duration::from_millis(2);
-/// How long the reply may take to leave.
+/// How long a restart waits for the reply to be sent.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 const BUSY: CommandError =
-    CommandError::fixed("TRYAGAIN writes are under way on this node: send the plan again");
+    CommandError::fixed("TRYAGAIN this node has writes in flight: send the plan again");
 
 /// CLUSTER FORM plan
 pub(super) const FORM: NodeCommand = NodeCommand::new(
-    admin("form", "7.2.0", "Makes an empty node part of the cluster that a plan describes.")
+    admin("form", "7.2.0", "Joins an empty node to the cluster that a plan describes.")
         .differs("Not in Redis: `cluster-cli create` sends it.")
         .sub_args(&[string("plan")])
         .complexity("O(N) where N is the number of nodes in the plan"),
@@ -46,17 +43,17 @@ pub(super) const FORM: NodeCommand = NodeCommand::new(
 
 /// CLUSTER PLANKEY
 pub(super) const PLANKEY: NodeCommand = NodeCommand::new(
-    admin("plankey", "7.2.0", "Returns the public key that a plan for this node is sealed with.")
+    admin("plankey", "7.2.0", "Returns the public key for encrypting a plan for this node.")
         .differs(
-            "Not in Redis: `cluster-cli` asks for it, so that nobody on the way reads a plan.",
+            "Not in Redis: `cluster-cli` uses it to keep the plan confidential in transit.",
         ),
     tell_plan_key,
 );
 
 /// CLUSTER SAVECONFIG
 pub(super) const SAVECONFIG: NodeCommand = NodeCommand::new(
-    admin("saveconfig", "3.0.0", "Has what the node knows of its cluster written.")
-        .differs("Does nothing: that is always on its disk."),
+    admin("saveconfig", "3.0.0", "Saves the cluster state to disk.")
+        .differs("Does nothing: the cluster state is always persisted."),
     save_config,
 );
 
@@ -85,8 +82,8 @@ fn save_config(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resu
     Ok(Outcome::Done)
 }
 
-/// Takes a plan, if it is one for this node and the node is free for it. Returns what the plan was
-/// before: a new one takes effect with a restart.
+/// Accepts a plan if it is valid for this node and the node is empty. Returns whether the plan was
+/// new, in which case it takes effect at the next restart.
 pub(super) async fn form(gateway: &Rc<Gateway>, plan: Plan) -> Result<PlanState> {
     let cluster = gateway.cluster();
     if check(&cluster, &plan)? == PlanState::Taken {
@@ -106,7 +103,7 @@ async fn take(gateway: &Gateway, cluster: &Cluster, plan: Plan) -> Result<PlanSt
     // The keys of a claimed node are preserved in `lost-writes/` at its restart.
     if key_count > 0 && !matches!(cluster.join_state(), JoinState::Claimed(_)) {
         return Err(CommandError::text(format!(
-            "ERR this node holds {key_count} keys, and only an empty one can be given a plan: \
+            "ERR this node holds {key_count} keys, but only an empty node can accept a plan: \
              empty it with FLUSHALL"
         )));
     }
@@ -127,8 +124,8 @@ fn check(cluster: &Cluster, plan: &Plan) -> Result<PlanState> {
     cluster.check_plan(plan).map_err(|problem| CommandError::text(format!("ERR {problem}")))
 }
 
-/// Completes when no write is under way, and what the node had before its start is there: until then
-/// any node looks empty.
+/// Waits until no write is in flight and the data is loaded. A node that is still loading appears
+/// empty.
 async fn drained(gateway: &Gateway) {
     while gateway.has_writes_under_way() || gateway.shard.loading.now(&gateway.shard).is_some() {
         sleep(LOOK).await;
@@ -141,12 +138,12 @@ impl Gateway {
         !self.turn.borrow().is_empty() || self.pending.borrow().len() > 0
     }
 
-    /// Restarts the node once the client has its reply, or does not fetch it.
+    /// Restarts the node once the reply has been sent, or after [`REPLY_TIMEOUT`].
     pub(super) fn restart_after_reply(self: &Rc<Self>, session: &Rc<Session>) {
         let (gateway, session) = (Rc::clone(self), Rc::clone(session));
         tokio::task::spawn_local(async move {
             let sent = async {
-                // The reply leaves at the end of the turn.
+                // The flusher sends the reply at the end of this event loop iteration.
                 tokio::task::yield_now().await;
                 while session.output_bytes() > 0 {
                     sleep(LOOK).await;

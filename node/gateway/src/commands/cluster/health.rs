@@ -22,7 +22,7 @@ fn health(cx: &mut NodeCx<'_>, _: Args<'_>, _: &mut Writer<'_>) -> Result<Outcom
     let (gateway, session) = (Rc::clone(cx.gateway), Rc::clone(cx.session));
     Ok(Outcome::Later(Box::pin(async move {
         let health = gateway.with_service_state(cluster.probe_health().await);
-        let json = serde_json::to_vec(&health).expect("it has no maps");
+        let json = serde_json::to_vec(&health).expect("the health report serializes to JSON");
         gateway.reply(&session, |reply| reply.bulk(&json));
         Ok(())
     })))

@@ -1,4 +1,4 @@
-//! Which slot a key has, which keys a slot has, and removing those.
+//! `CLUSTER KEYSLOT`, `COUNTKEYSINSLOT`, `GETKEYSINSLOT` and `FLUSHSLOT`.
 
 use quoris_cluster::Route;
 use quoris_engine::commands::{FLUSH_MODE, check_flush_mode};
@@ -26,7 +26,7 @@ pub(super) const KEYSLOT: NodeCommand = NodeCommand::new(
 
 /// CLUSTER COUNTKEYSINSLOT slot
 pub(super) const COUNTKEYSINSLOT: NodeCommand = NodeCommand::new(
-    spec("countkeysinslot", "3.0.0", "Returns how many keys a slot has.")
+    spec("countkeysinslot", "3.0.0", "Returns the number of keys in a slot.")
         .sub_args(&[integer("slot")])
         .flags(Flags::STALE)
         .tips(&[]),
@@ -49,7 +49,7 @@ pub(super) const FLUSHSLOT: NodeCommand = NodeCommand::new(
         .flags(Flags::ADMIN.or(Flags::NO_ASYNC_LOADING))
         .categories(Categories::KEYSPACE.or(Categories::WRITE))
         .complexity("O(N) where N is the number of keys in the slot")
-        .differs("Not in transactions and scripts."),
+        .differs("Not allowed in transactions or scripts."),
     flush_slot,
 );
 
@@ -91,7 +91,7 @@ fn get_keys_in_slot(
     Ok(Outcome::Done)
 }
 
-/// Proposes to remove the keys, if this node leads the slot's shard.
+/// Proposes the deletion if this node leads the slot's shard.
 fn flush_slot(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outcome> {
     cluster(cx)?;
     if args.len() > 4 {

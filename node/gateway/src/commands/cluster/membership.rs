@@ -1,10 +1,10 @@
-//! Nodes that join a cluster that runs, and nodes that leave it.
+//! Commands that add nodes to a running cluster and remove them from it.
 //!
-//! `CLUSTER INVITE` records a new node and answers with what that is to be given by
-//! `CLUSTER FORM`. `CLUSTER MEET`, which Redis's tools send to the new node, has it ask
-//! for its invitation itself. `CLUSTER FORGET` removes a node for good, and `CLUSTER
-//! RESET` makes a node that was removed an empty one under another name. What becomes of
-//! the shards is up to their leaders: see [`quoris_cluster`].
+//! `CLUSTER INVITE` records a new node and returns the plan to pass to its `CLUSTER FORM`.
+//! `CLUSTER MEET`, which Redis's tools send to the new node, makes that node request the invitation
+//! itself. `CLUSTER FORGET` removes a node permanently, and `CLUSTER RESET` turns a removed node
+//! into an empty one with a new ID. The shard leaders carry out the resulting Raft membership
+//! changes: see [`quoris_cluster`].
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,7 +22,6 @@ use crate::gateway::Gateway;
 use crate::migrate::Target;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// How often that is looked at.
 const LOOK: Duration = Duration::from_millis(20);
 
 const NOT_MYSELF: CommandError =
@@ -30,22 +29,22 @@ const NOT_MYSELF: CommandError =
 const HOLDS_KEYS: CommandError =
     CommandError::fixed("ERR CLUSTER RESET can't be called with master nodes containing keys");
 const STAYS: CommandError = CommandError::fixed(
-    "ERR this node belongs to its cluster: remove it first, by sending CLUSTER FORGET to another one",
+    "ERR this node is still a cluster member: first send CLUSTER FORGET to another node",
 );
 const NEEDED: CommandError = CommandError::fixed(
-    "TRYAGAIN the cluster has not learnt to do without this node yet, or does not answer",
+    "TRYAGAIN the cluster has not finished removing this node, or is not responding",
 );
 const NOT_EMPTY: CommandError =
-    CommandError::fixed("ERR this node holds keys, and only an empty one can join: use FLUSHALL");
+    CommandError::fixed("ERR this node holds keys, but only an empty node can join: use FLUSHALL");
 const NOT_ALONE: CommandError = CommandError::fixed(
-    "ERR this node belongs to a cluster already: send CLUSTER MEET to the new node, with the address \
-     of this one",
+    "ERR this node already belongs to a cluster: send CLUSTER MEET to the new node, with this \
+     node's address",
 );
 
 /// CLUSTER INVITE node-id host port bus-port [SHARD shard-id | NEWSHARD] [TLSPORT tls-port] [ZONE zone]
 /// [KEY public-key]
 pub(super) const INVITE: NodeCommand = NodeCommand::new(
-    admin("invite", "7.2.0", "Records a new node, and returns the plan for it to take.")
+    admin("invite", "7.2.0", "Records a new node and returns the plan with which it joins.")
         .differs("Not in Redis: `cluster-cli add-node` sends it.")
         .sub_args(&[
             string("node-id"),
@@ -64,7 +63,7 @@ pub(super) const INVITE: NodeCommand = NodeCommand::new(
 
 /// CLUSTER MEET ip port [cluster-bus-port]
 pub(super) const MEET: NodeCommand = NodeCommand::new(
-    admin("meet", "3.0.0", "Makes this empty node a new shard of the cluster that a node is in.")
+    admin("meet", "3.0.0", "Joins this empty node, as a new shard, to the cluster of the given node.")
         .differs("A new node is added by sending the command to that node. On a member, the command only \
              reconnects to another member that has moved to the address.")
         .sub_args(&[string("ip"), integer("port"), integer("cluster-bus-port").optional()]),
@@ -73,17 +72,18 @@ pub(super) const MEET: NodeCommand = NodeCommand::new(
 
 /// CLUSTER FORGET node-id
 pub(super) const FORGET: NodeCommand = NodeCommand::new(
-    admin("forget", "3.0.0", "Removes a node from the cluster, for good.")
-        .differs("Once is enough, for all nodes; refused if it would cost a shard its majority.")
+    admin("forget", "3.0.0", "Permanently removes a node from the cluster.")
+        .differs("One call applies to all nodes. Rejected if a shard would lose its quorum.")
         .sub_args(&[string("node-id")]),
     forget,
 );
 
 /// CLUSTER RESET [HARD | SOFT]
 pub(super) const RESET: NodeCommand = NodeCommand::new(
-    admin("reset", "3.0.0", "Empties a node that was removed from its cluster.")
+    admin("reset", "3.0.0", "Erases a node that was removed from its cluster.")
         .differs(
-            "A removed node always gets another id. A claimed node is released and keeps its data.",
+            "A removed node always gets a new ID. A claimed node is released and keeps its \
+             data.",
         )
         .sub_args(&[
             one_of("reset-type", &[token("hard", "HARD"), token("soft", "SOFT")]).optional()
@@ -172,12 +172,12 @@ fn departures(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Resul
     Ok(Outcome::Done)
 }
 
-/// A new node, as somebody describes it.
+/// The arguments of `CLUSTER INVITE`.
 struct Newcomer {
     id: NodeId,
     address: Address,
     place: Option<Place>,
-    /// What its plan is to be sealed with.
+    /// The public key with which to encrypt the plan.
     key: Option<String>,
 }
 
@@ -194,7 +194,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
             None => plan.to_json(),
             Some(key) => {
                 let sealed = plan.sealed(&key, gateway.entropy.next_key());
-                sealed.ok_or_else(|| refused("Invalid key: it is what CLUSTER PLANKEY answers"))?
+                sealed.ok_or_else(|| refused("Invalid key: expected the reply of CLUSTER PLANKEY"))?
             }
         };
         gateway.reply(&session, |reply| reply.bulk(text.as_bytes()));
@@ -204,7 +204,7 @@ fn invite(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Out
 
 fn newcomer(args: &Args<'_>, gateway: &Gateway) -> Result<Newcomer> {
     let text = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
-    // A node that serves clients by TLS only has no other port for them.
+    // The plain client port may be 0 for a node that only accepts TLS.
     let has_tls = args.from(6).any(|word| word.eq_ignore_ascii_case(b"tlsport"));
     let port = |at: usize| {
         let port = text(at).parse().ok().filter(|port| *port != 0 || has_tls && at == 4);
@@ -277,7 +277,7 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
             Ok(())
         })));
     }
-    // Before the others count on it.
+    // Check now, before the cluster records this node as a member.
     if cx.gateway.shard.key_count() > 0 {
         return Err(NOT_EMPTY);
     }
@@ -294,9 +294,10 @@ fn meet(cx: &mut NodeCx<'_>, args: Args<'_>, _: &mut Writer<'_>) -> Result<Outco
     })))
 }
 
-/// Asks a node of a cluster to invite this one, which the others reach at `local`.
+/// Asks the member at `address` to invite this node. `local` is the fallback for this node's
+/// announced host.
 async fn ask_for_invitation(gateway: &Gateway, of: String, local: String) -> Result<Plan> {
-    // Nodes of one cluster have one password, as a rule.
+    // The nodes of a cluster usually share one password.
     let password = gateway.config.borrow().requirepass().map(|word| word.as_bytes().to_vec());
     let login: Vec<_> = password.into_iter().collect();
     let limit = gateway.cluster().timing().membership_timeout();
@@ -322,7 +323,7 @@ async fn ask_for_invitation(gateway: &Gateway, of: String, local: String) -> Res
     match (problem, answer) {
         (Some(problem), _) => Err(refused(problem)),
         (None, Reply::Bulk(text)) => cluster.plan_key().read(&text).map_err(refused),
-        (None, _) => Err(refused("the other node did not answer with an invitation")),
+        (None, _) => Err(refused("the other node did not reply with an invitation")),
     }
 }
 
@@ -359,7 +360,7 @@ fn reset(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
         return Ok(Outcome::Done);
     }
     if cluster.formation().is_alone() && cluster.is_alone() && !cluster.is_removed() {
-        // It is what a reset would make of it.
+        // A standalone node is already in the state that a reset produces.
         if cx.gateway.shard.key_count() > 0 {
             return Err(HOLDS_KEYS);
         }

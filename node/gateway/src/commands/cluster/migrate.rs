@@ -1,5 +1,6 @@
-//! Having slots moved, in the words of Valkey 9 and of Redis 8.4. Any node can be asked: the topology
-//! decides, and the shards that take part do the work.
+//! Commands that start and control slot migrations, in the syntax of Valkey 9 and of Redis 8.4. Any
+//! node accepts them: the topology group records each job, and the source and target shards carry
+//! it out.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::gateway::Gateway;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
 const NO_AGREEMENT: CommandError = CommandError::fixed(
-    "CLUSTERDOWN the nodes that keep the topology do not agree to anything now",
+    "CLUSTERDOWN the topology group cannot commit changes at the moment",
 );
 const NO_RANGES: CommandError = CommandError::fixed("ERR No slot ranges specified");
 const NO_END: CommandError = CommandError::fixed("ERR No end slot for final slot range");
@@ -35,7 +36,7 @@ const ONE_JOB: &[Arg] = &[string("task-id").after("ID")];
 /// CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot …] NODE node-id
 /// [SLOTSRANGE …]
 pub(super) const MIGRATESLOTS: NodeCommand = NodeCommand::new(
-    admin("migrateslots", "9.0.0", "Moves slots to the shard of a node.")
+    admin("migrateslots", "9.0.0", "Migrates slots to the shard of a node.")
         .sub_args(&[block(
             "migration",
             &[
@@ -45,14 +46,14 @@ pub(super) const MIGRATESLOTS: NodeCommand = NodeCommand::new(
         )
         .multiple()])
         .arity(-4)
-        .differs("Any node takes it, for slots of any shard."),
+        .differs("Can be sent to any node, for slots of any shard."),
     migrate_slots,
 );
 
 /// CLUSTER CANCELSLOTMIGRATIONS
 pub(super) const CANCELSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
-    admin("cancelslotmigrations", "9.0.0", "Cancels all migrations that are not decided.")
-        .differs("Any node takes it, for migrations of all shards."),
+    admin("cancelslotmigrations", "9.0.0", "Cancels all migrations whose outcome is not decided yet.")
+        .differs("Can be sent to any node, and affects the migrations of all shards."),
     cancel_slot_migrations,
 );
 
@@ -62,7 +63,7 @@ pub(super) const MIGRATION: NodeCommand = NodeCommand::new(
     admin(
         "migration",
         "8.4.0",
-        "Moves slots to the shard of this node, and tells how far that is.",
+        "Migrates slots to this node's shard, and monitors or controls migrations.",
     )
     .sub_args(&[one_of(
         "subcommand",
@@ -75,11 +76,11 @@ pub(super) const MIGRATION: NodeCommand = NodeCommand::new(
         ],
     )])
     .arity(-3)
-    .differs("Any node takes it, knows all migrations, and can pause them."),
+    .differs("Can be sent to any node, covers all migrations, and can also pause them."),
     migration,
 );
 
-/// What a client asks to be moved, and where to.
+/// The slots that a client wants migrated, and their target shard.
 struct Wish {
     slots: Vec<SlotRange>,
     to: ShardId,
@@ -174,7 +175,8 @@ fn import(cx: &mut NodeCx<'_>, args: &Args<'_>) -> Result<Outcome> {
     begin(cx, orders, move |reply| reply.bulk(id.to_string().as_bytes()))
 }
 
-/// Reads pairs of numbers, up to a word that is none, and returns where that is.
+/// Parses pairs of slot numbers up to the first non-numeric argument, and returns that argument's
+/// index.
 fn ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
     let (mut at, mut ranges) = (from, Vec::<SlotRange>::new());
     let number = |at: usize| args.try_get(at).and_then(parse_i64);
@@ -204,12 +206,12 @@ fn ranges(args: &Args<'_>, from: usize) -> Result<(Vec<SlotRange>, usize)> {
     if ranges.is_empty() { Err(NO_RANGES) } else { Ok((ranges, at)) }
 }
 
-/// A range as Valkey writes it, also if it is a single slot.
+/// Formats a range as `start-end`, even for a single slot, as Valkey does.
 pub(super) fn bounds(range: SlotRange) -> String {
     format!("{}-{}", range.start(), range.end())
 }
 
-/// The shard of the node that a word names.
+/// Returns the shard of the node whose ID is `word`.
 fn shard_of(topology: &Topology, word: &[u8]) -> Result<ShardId> {
     let name = String::from_utf8_lossy(word);
     let id: NodeId =
@@ -219,7 +221,7 @@ fn shard_of(topology: &Topology, word: &[u8]) -> Result<ShardId> {
         .ok_or_else(|| CommandError::text(format!("ERR Unknown node name: {name}")))
 }
 
-/// A job for each shard that slots come from.
+/// Splits the requests into one job per request and source shard.
 fn orders(gateway: &Gateway, topology: &Topology, wishes: &[Wish]) -> Result<Vec<Order>> {
     let mut seen = vec![false; usize::from(SLOT_COUNT)];
     let mut orders: Vec<Order> = Vec::new();
@@ -232,7 +234,7 @@ fn orders(gateway: &Gateway, topology: &Topology, wishes: &[Wish]) -> Result<Vec
             let refused = |problem: &str| CommandError::text(format!("ERR Slot {slot} {problem}"));
             let from = topology.shard_of(slot).ok_or_else(|| refused("has no node served"))?.id;
             if from == *to {
-                return Err(refused("is served by the shard of the target already"));
+                return Err(refused("is already served by the target shard"));
             }
             if topology.migration_of(slot).is_some() {
                 return Err(refused("is part of another migration"));
@@ -260,10 +262,10 @@ fn append(ranges: &mut Vec<SlotRange>, slot: quoris_topology::Slot) {
     if let Some(last) = ranges.pop_if(|last| last.end().get() + 1 == end) {
         start = last.start().get();
     }
-    ranges.push(SlotRange::new(start, end).expect("it starts before it ends"));
+    ranges.push(SlotRange::new(start, end).expect("start is at most end"));
 }
 
-/// Refuses a shard that cannot take part now.
+/// Fails if the shard has no live leader.
 fn check_led(cluster: &Cluster, shard: ShardId, side: &str) -> Result {
     let is_there = |leader: &NodeId| cluster.health_of(*leader).liveness != Liveness::Failed;
     if cluster.leader_of(shard).is_some_and(|leader| is_there(&leader)) {
@@ -280,7 +282,7 @@ fn draw(gateway: &Gateway) -> JobId {
     JobId::new(bytes)
 }
 
-/// Has all jobs begin, or none.
+/// Starts all jobs atomically.
 fn begin(
     cx: &NodeCx<'_>,
     orders: Vec<Order>,
@@ -291,7 +293,7 @@ fn begin(
         let last = orders.last().map(|order| order.id);
         let at_ms = gateway.clock.unix_ms();
         agree(&cluster, &Change::StartMigrations { orders, at_ms }).await?;
-        // Who asks this node next is to be told of them.
+        // Wait for the local topology to catch up, so that the client's next command sees the jobs.
         let until = Instant::now() + cluster.timing().quorum_timeout();
         while last.is_some_and(|id| cluster.topology().migration(id).is_none())
             && Instant::now() < until
@@ -309,7 +311,7 @@ fn undecided(cluster: &Cluster) -> Vec<JobId> {
     jobs.map(|job| job.id).collect()
 }
 
-/// Cancels jobs. One that has been decided meanwhile is an error if it is the only one.
+/// Cancels jobs. A job that was decided in the meantime is an error only if it is the only one.
 fn cancel(
     cx: &NodeCx<'_>,
     jobs: Vec<JobId>,
@@ -331,7 +333,7 @@ fn cancel(
     })))
 }
 
-/// Has the topology take a change that may be proposed twice.
+/// Proposes an idempotent change to the topology group, retrying until the quorum timeout.
 async fn agree(cluster: &Cluster, change: &Change) -> Result {
     let until = Instant::now() + cluster.timing().quorum_timeout();
     let mut backoff = cluster.retry_backoff();

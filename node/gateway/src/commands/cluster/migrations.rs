@@ -1,4 +1,4 @@
-//! How far migrations are, as any node can tell.
+//! Status replies for slot migrations, available on every node.
 
 use quoris_cluster::{Cluster, Progress};
 use quoris_engine::{Args, Result};
@@ -13,7 +13,7 @@ use crate::registry::{NodeCommand, NodeCx, Outcome};
 /// CLUSTER GETSLOTMIGRATIONS
 pub(super) const GETSLOTMIGRATIONS: NodeCommand = NodeCommand::new(
     admin("getslotmigrations", "9.0.0", "Lists migrations, the newest first.")
-        .differs("Any node knows all migrations of the cluster."),
+        .differs("Every node reports all migrations of the cluster."),
     get_slot_migrations,
 );
 
@@ -40,7 +40,7 @@ fn write(fields: &Fields, reply: &mut Writer<'_>) {
     }
 }
 
-/// All jobs that are remembered, the newest first.
+/// Returns the running and recently finished jobs, newest first.
 fn jobs(cluster: &Cluster) -> Vec<Migration> {
     let topology = cluster.topology();
     let all = topology.migrations().iter().chain(topology.finished_migrations());
@@ -65,7 +65,7 @@ fn joined(slots: &[SlotRange], show: impl Fn(SlotRange) -> String) -> String {
     slots.iter().copied().map(show).collect::<Vec<_>>().join(" ")
 }
 
-/// What is known of a job beside its record.
+/// Returns the progress of the job's current attempt, which is not part of the topology.
 fn progress(cluster: &Cluster, job: &Migration) -> Progress {
     let known = cluster.progress_of(job.id).filter(|known| known.attempt == job.attempt);
     let mut progress = known.unwrap_or_default();
@@ -96,7 +96,7 @@ fn leaders(cluster: &Cluster, job: &Migration) -> [String; 2] {
         .map(|shard| cluster.leader_of(shard).map_or_else(String::new, |leader| leader.to_string()))
 }
 
-/// As in `CLUSTER MIGRATION STATUS`, with more to tell.
+/// Returns the fields of `CLUSTER MIGRATION STATUS`: Redis's, plus progress counters.
 fn status(cluster: &Cluster, job: &Migration) -> Fields {
     let progress = progress(cluster, job);
     let is_import = job.to == cluster.formation().shard().id;

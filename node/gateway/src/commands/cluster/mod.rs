@@ -1,9 +1,8 @@
 //! `CLUSTER …`, one declaration and one handler per subcommand.
 //!
-//! What clients parse comes from [`quoris_topology::format`], byte for byte as
-//! Redis prints it. Subcommands that would edit one node's own idea of the
-//! cluster do not exist here, where all nodes agree on one: they answer with
-//! what to use instead.
+//! Replies that clients parse come from [`quoris_topology::format`] and match Redis byte for byte.
+//! Redis's subcommands that edit one node's local view of the cluster are not supported, because
+//! all nodes share one replicated topology. They return an error that names the alternative.
 
 mod backup;
 mod downgrade;
@@ -34,7 +33,6 @@ pub(crate) use self::views::state;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 use crate::{replies, subcommands};
 
-/// All of this family.
 pub const COMMANDS: &[NodeCommand] = &[CLUSTER];
 
 /// CLUSTER subcommand [argument …]
@@ -98,8 +96,7 @@ subcommands!(SUBCOMMANDS: 52 = [
     HELP,
 ]);
 
-/// The declaration of a subcommand that tells what the node knows, which it does before its data is
-/// there.
+/// Declares an informational subcommand, which is available while the data is loading.
 const fn spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, Group::Cluster, since, summary)
         .sub_args(&[])
@@ -107,14 +104,14 @@ const fn spec(name: &'static str, since: &'static str, summary: &'static str) ->
         .tips(&["nondeterministic_output"])
 }
 
-/// An operator's subcommand.
+/// Declares an administrative subcommand.
 const fn admin(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     spec(name, since, summary)
         .flags(Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING))
         .tips(&[])
 }
 
-/// The cluster, unless this node was told not to speak of it.
+/// Returns the cluster handle, or an error with `cluster-enabled no`.
 fn cluster(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = cx.gateway.cluster();
     if cluster.options().is_enabled { Ok(cluster) } else { Err(replies::CLUSTER_DISABLED) }
@@ -127,18 +124,18 @@ const HELP: NodeCommand =
 const HELP_LINES: &[&str] = &[
     "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "BACKUP <offset>",
-    "    Take a snapshot that has the log up to <offset>, for this connection to fetch.",
+    "    Take a snapshot that covers the log up to <offset>, for this connection to fetch.",
     "    Sent by cluster-cli backup, as is BACKUPDATA.",
     "BACKUPDATA <position>",
-    "    Return the next bytes of that snapshot.",
+    "    Return the next chunk of that snapshot.",
     "BACKUPINFO",
     "    On a leader, return the <offset> for BACKUP, and the users and settings.",
     "CANCELSLOTMIGRATIONS",
-    "    Cancel all migrations that are not decided.",
+    "    Cancel all migrations whose outcome is not decided yet.",
     "CLAIM <cluster-id> [<proof> [<exempt-node-id>]]",
     "    Stop this standalone node from serving until it joins a cluster. RESET undoes it.",
     "COUNT-FAILURE-REPORTS <node-id>",
-    "    Return 1 if this node takes <node-id> for failed, otherwise 0.",
+    "    Return 1 if this node considers <node-id> failed, otherwise 0.",
     "COUNTKEYSINSLOT <slot>",
     "    Return the number of keys in <slot>.",
     "DEPARTURES",
@@ -146,18 +143,18 @@ const HELP_LINES: &[&str] = &[
     "DOWNGRADE <payload>",
     "    Convert a DUMP payload to the format of Redis 7.0. Sent by cluster-cli export.",
     "DRAIN",
-    "    Have this node give up all leadership and take none, until UNDRAIN or its end.",
+    "    Transfer all leadership away from this node until UNDRAIN or a restart.",
     "EVENTS [COUNT <count>] [SINCE <unix-time-ms>]",
-    "    Return what this node has noted: elections, lost nodes, changes. Without",
+    "    Return this node's event log: elections, node failures, changes. Without",
     "    options, the last 100 events.",
     "FAILOVER [FORCE|TAKEOVER]",
     "    Make this replica the leader of its shard.",
     "FLUSHSLOT <slot> [ASYNC|SYNC]",
     "    Remove all keys of <slot>.",
     "FORGET <node-id>",
-    "    Remove a node from the cluster for good. Once is enough for all nodes.",
+    "    Permanently remove a node from the cluster. Send it to one node only.",
     "FORM <plan>",
-    "    Make this empty node part of the cluster that <plan> describes, as JSON",
+    "    Join this empty node to the cluster that <plan> describes, given as JSON",
     "    or sealed with the key of PLANKEY. Sent by cluster-cli create.",
     "GETKEYSINSLOT <slot> <count>",
     "    Return key names stored by this node in a slot.",
@@ -170,19 +167,19 @@ const HELP_LINES: &[&str] = &[
     "INVITE <node-id> <host> <port> <bus-port> [SHARD <shard-id>|NEWSHARD] [ZONE <zone>]",
     "       [KEY <key>]",
     "    Record a new node, and return the plan for its CLUSTER FORM, sealed with the",
-    "    key that its PLANKEY told. Sent by cluster-cli add-node.",
+    "    key from its PLANKEY. Sent by cluster-cli add-node.",
     "KEYSLOT <key>",
     "    Return the hash slot for <key>.",
     "LINKS",
-    "    Return the links of the bus between this node and its peers, as maps.",
+    "    Return the cluster bus links between this node and its peers, as maps.",
     "MEET <ip> <port> [<bus-port>]",
-    "    Make this empty node a new shard of the cluster that the node there is in.",
+    "    Join this empty node, as a new shard, to the cluster of the given node.",
     "MIGRATESLOTS SLOTSRANGE <start-slot> <end-slot> [<start-slot> <end-slot> ...]",
     "    NODE <node-id> [SLOTSRANGE ... NODE ...]",
-    "    Move slots to the shard of <node-id>.",
+    "    Migrate slots to the shard of <node-id>.",
     "MIGRATION IMPORT <start-slot> <end-slot> [<start-slot> <end-slot> ...] |",
     "    STATUS [ID <id> | ALL] | CANCEL <ID <id> | ALL> | PAUSE ID <id> | RESUME ID <id>",
-    "    Move slots to the shard of this node, and see to migrations of any shard.",
+    "    Migrate slots to this node's shard, or manage the migrations of any shard.",
     "MYID",
     "    Return the node id.",
     "MYSHARDID",
@@ -193,30 +190,30 @@ const HELP_LINES: &[&str] = &[
     "REPLICAS <node-id>",
     "    Return <node-id> replicas.",
     "RESET [HARD|SOFT]",
-    "    Empty this node, after it was removed from its cluster, and rename it.",
+    "    Erase this node and give it a new ID, after it was removed from its cluster.",
     "RESETTIME",
     "    Set the shard's time back to the leader's clock, after clocks have run ahead.",
     "SAMPLES [COUNT <count>] [SINCE <unix-time-ms>]",
     "    Return the main metrics of this node over the last week.",
     "SAVECONFIG",
-    "    Do nothing: what a node knows of its cluster is always on its disk.",
+    "    Do nothing: the cluster state is always persisted.",
     "SHARDS",
     "    Return the shards with their slots and nodes.",
     "SLOT-STATS SLOTSRANGE <start-slot> <end-slot> |",
     "    ORDERBY <metric> [LIMIT <limit>] [ASC|DESC]",
-    "    Return how many keys the slots of this node's shard hold, and what they cost.",
+    "    Return key counts and usage statistics for the slots of this node's shard.",
     "SLOTS",
     "    Return ranges of slots with the nodes that serve them. Each is made of:",
     "    start, end, master and replicas IP addresses, ports and ids",
     "SUCCESSOR <node-id> <successor-id>",
     "    Record which node is to replace a member. Sent by cluster-cli replace-node.",
     "UNDRAIN",
-    "    Let this node lead again.",
+    "    Allow this node to become a leader again.",
     "UNPACK <piece>",
-    "    Return the requests that make what is in an RDB file, which comes in pieces;",
-    "    an empty one is its end. Sent by cluster-cli restore.",
+    "    Return the commands that recreate the contents of an RDB file sent in chunks;",
+    "    an empty chunk ends the file. Sent by cluster-cli restore.",
     "VERIFY",
-    "    Have the replicas of this master compare their states. INFO tells the outcome.",
+    "    Compare the state of this shard's replicas. INFO reports the result.",
     "HELP",
     "    Print this help.",
 ];

@@ -1,5 +1,5 @@
-//! Subcommands with which Redis's tools edit one node's idea of the cluster.
-//! Each answers with what to use instead.
+//! Subcommands with which Redis's tools edit one node's local view of the cluster. Each is rejected
+//! with an error that names the alternative.
 
 use quoris_engine::spec::{Arg, Spec, integer, one_of, string, token};
 use quoris_engine::{CommandError, Result};
@@ -21,9 +21,7 @@ fn refuse(cx: &NodeCx<'_>, error: CommandError) -> Result<Outcome> {
     Err(error)
 }
 
-/// Every slot of a list.
 const SLOTS: &[Arg] = &[integer("slot").multiple()];
-/// Pairs of a first and a last slot.
 const RANGES: &[Arg] =
     &[quoris_engine::spec::block("range", &[integer("start-slot"), integer("end-slot")])
         .multiple()];
@@ -36,30 +34,32 @@ const fn of(
 ) -> Spec {
     admin(name, since, summary)
         .sub_args(args)
-        .differs("Always refused: the answer says what to use instead.")
+        .differs("Always rejected; the error names the alternative.")
 }
 
 instead! {
     /// CLUSTER ADDSLOTS slot [slot …]
-    ADDSLOTS = of("addslots", "3.0.0", "Refused: slots come with the plan.", SLOTS)
-        => "ERR slots are given out by the plan of the cluster: use cluster-cli create, or cluster-cli reshard to move them";
+    ADDSLOTS = of("addslots", "3.0.0", "Not supported: slots are assigned when the cluster is created.", SLOTS)
+        => "ERR slots are assigned when the cluster is created: use cluster-cli create, or \
+         cluster-cli reshard to migrate them";
     /// CLUSTER ADDSLOTSRANGE start-slot end-slot [start-slot end-slot …]
-    ADDSLOTSRANGE = of("addslotsrange", "7.0.0", "Refused: slots come with the plan.", RANGES)
-        => "ERR slots are given out by the plan of the cluster: use cluster-cli create, or cluster-cli reshard to move them";
+    ADDSLOTSRANGE = of("addslotsrange", "7.0.0", "Not supported: slots are assigned when the cluster is created.", RANGES)
+        => "ERR slots are assigned when the cluster is created: use cluster-cli create, or \
+         cluster-cli reshard to migrate them";
     /// CLUSTER DELSLOTS slot [slot …]
-    DELSLOTS = of("delslots", "3.0.0", "Refused: slots are moved, not dropped.", SLOTS)
-        => "ERR a slot is never without an owner: move it with cluster-cli reshard";
+    DELSLOTS = of("delslots", "3.0.0", "Not supported: slots can only be migrated.", SLOTS)
+        => "ERR every slot must have an owner: migrate it with cluster-cli reshard";
     /// CLUSTER DELSLOTSRANGE start-slot end-slot [start-slot end-slot …]
-    DELSLOTSRANGE = of("delslotsrange", "7.0.0", "Refused: slots are moved, not dropped.", RANGES)
-        => "ERR a slot is never without an owner: move it with cluster-cli reshard";
+    DELSLOTSRANGE = of("delslotsrange", "7.0.0", "Not supported: slots can only be migrated.", RANGES)
+        => "ERR every slot must have an owner: migrate it with cluster-cli reshard";
     /// CLUSTER FLUSHSLOTS
-    FLUSHSLOTS = of("flushslots", "3.0.0", "Refused: slots are moved, not dropped.", &[])
-        => "ERR a slot is never without an owner: move it with cluster-cli reshard";
+    FLUSHSLOTS = of("flushslots", "3.0.0", "Not supported: slots can only be migrated.", &[])
+        => "ERR every slot must have an owner: migrate it with cluster-cli reshard";
     /// CLUSTER SETSLOT slot IMPORTING | MIGRATING | NODE | STABLE
     SETSLOT = of(
         "setslot",
         "3.0.0",
-        "Refused: slots move all at once.",
+        "Not supported: slots migrate atomically.",
         &[
             integer("slot"),
             one_of("subcommand", &[
@@ -69,24 +69,24 @@ instead! {
                 token("stable", "STABLE"),
             ]),
         ],
-    ) => "ERR slots move all at once, not key by key: use cluster-cli reshard";
+    ) => "ERR slots migrate atomically, not key by key: use cluster-cli reshard";
     /// CLUSTER SET-CONFIG-EPOCH config-epoch
     SET_CONFIG_EPOCH = of(
         "set-config-epoch",
         "3.0.0",
-        "Refused: epochs are agreed upon.",
+        "Not supported: the topology group manages epochs.",
         &[integer("config-epoch")],
-    ) => "ERR epochs are agreed upon by all nodes: there is nothing to set";
+    ) => "ERR epochs are managed by the topology group and cannot be set";
     /// CLUSTER BUMPEPOCH
-    BUMPEPOCH = of("bumpepoch", "3.0.0", "Refused: epochs are agreed upon.", &[])
-        => "ERR epochs are agreed upon by all nodes: there is nothing to advance";
+    BUMPEPOCH = of("bumpepoch", "3.0.0", "Not supported: the topology group manages epochs.", &[])
+        => "ERR epochs are managed by the topology group and cannot be advanced manually";
     /// CLUSTER REPLICATE node-id
     REPLICATE = of(
         "replicate",
         "3.0.0",
-        "Refused: a node stays in its shard.",
+        "Not supported: a node cannot change its shard.",
         &[string("node-id")],
-    ) => "ERR a node stays in the shard that it was planned for: add nodes to a shard with cluster-cli add-node";
+    ) => "ERR a node cannot change its shard: add nodes to a shard with cluster-cli add-node";
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! `CLUSTER SLOT-STATS`: what the slots of this node's shard hold, and what they have cost here.
+//! `CLUSTER SLOT-STATS`: key counts and resource usage of this shard's slots, as measured on this
+//! node.
 
 use std::cmp::Reverse;
 
@@ -12,7 +13,8 @@ use crate::gateway::Gateway;
 use crate::observe::slots::SlotUse;
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// So many keys are weighed for one reply. Where there are more, those of a slot stand for the rest.
+/// Number of keys whose memory is measured for one reply. Beyond that, each slot's usage is
+/// extrapolated from a sample.
 const WEIGHED: usize = 100_000;
 
 const INVALID_SLOT: CommandError = CommandError::fixed("ERR Invalid or out of range slot");
@@ -41,16 +43,16 @@ const ARGUMENTS: &[Arg] = &[one_of(
 
 /// CLUSTER SLOT-STATS SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]
 pub(super) const SLOT_STATS: NodeCommand = NodeCommand::new(
-    spec("slot-stats", "8.2.0", "Returns what the slots of the node's shard hold and cost.")
+    spec("slot-stats", "8.2.0", "Returns usage statistics for the slots of the node's shard.")
         .arity(-4)
         .sub_args(ARGUMENTS)
         .tips(&["nondeterministic_output", "request_policy:all_shards"])
-        .differs("Also tells `memory-bytes`, from a sample if there are many keys.")
+        .differs("Also reports `memory-bytes`, estimated from a sample if there are many keys.")
         .complexity("O(N) where N is the number of slots, and of keys up to 100,000. O(N*log(N)) with ORDERBY."),
     slot_stats,
 );
 
-/// What is told of a slot.
+/// A per-slot statistic.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Metric {
     KeyCount,
@@ -69,7 +71,8 @@ impl Metric {
         Metric::MemoryBytes,
     ];
 
-    /// Those that this node knows: without `cluster-slot-stats-enabled` only what costs nothing.
+    /// Returns the available metrics. Without `cluster-slot-stats-enabled` that is only the key
+    /// count.
     fn known(gateway: &Gateway) -> &'static [Self] {
         if gateway.observe.slots.is_on() { &Self::ALL } else { &Self::ALL[..1] }
     }
@@ -84,7 +87,7 @@ impl Metric {
         }
     }
 
-    /// The figure of one slot, where `share` of its keys may be weighed.
+    /// Returns the value for one slot, measuring at most `sample_size` keys per database.
     fn of(self, gateway: &Gateway, slot: Slot, share: usize) -> u64 {
         let SlotUse { time, bytes_in, bytes_out } = gateway.observe.slots.of(slot);
         match self {
@@ -116,7 +119,7 @@ fn memory(gateway: &Gateway, slot: Slot, share: usize) -> u64 {
     (0..keyspace.database_count()).map(of_database).sum()
 }
 
-/// The slots that are told of, in the order in which they are.
+/// Which slots to report, and in which order.
 enum Choice {
     Range(Slot, Slot),
     Order { by: Metric, limit: usize, ascends: bool },
@@ -190,7 +193,7 @@ fn once<T>(option: &mut Option<T>, value: T) -> Result<()> {
     if option.replace(value).is_some() { Err(TWICE) } else { Ok(()) }
 }
 
-/// How many keys of each slot may be weighed.
+/// Returns how many keys of each slot may be measured.
 fn share(slots: usize) -> usize {
     (WEIGHED / slots.max(1)).max(1)
 }

@@ -11,13 +11,13 @@ const NOT_THE_LEADER: CommandError =
     CommandError::fixed("ERR You should send CLUSTER VERIFY to a master");
 
 const NOT_KNOWN: CommandError = CommandError::fixed(
-    "ERR not all nodes of this shard have said yet that they know CLUSTER VERIFY",
+    "ERR not all nodes of this shard have reported support for CLUSTER VERIFY yet",
 );
 
 /// CLUSTER VERIFY
 pub(super) const VERIFY: NodeCommand = NodeCommand::new(
-    admin("verify", "7.2.0", "Has the replicas of the node's shard compare their states.")
-        .differs("Not in Redis: `CLUSTER INFO` tells what comes of it."),
+    admin("verify", "7.2.0", "Verifies that the replicas of the node's shard have identical state.")
+        .differs("Not in Redis. `CLUSTER INFO` reports the result."),
     begin,
 );
 

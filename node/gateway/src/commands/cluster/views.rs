@@ -1,4 +1,4 @@
-//! What the node shows of the cluster.
+//! Read-only views of the cluster: `CLUSTER SLOTS`, `SHARDS`, `NODES`, `INFO` and others.
 
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use quoris_topology::format::{Field, InfoFacts, Liveness, ShardEntry, SlotsEntry
 use super::{cluster, spec};
 use crate::registry::{NodeCommand, NodeCx, Outcome};
 
-/// Views that are an operator's.
+/// Flags of the administrative views.
 const ADMIN: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
 const NODE_ID: &[Arg] = &[string("node-id")];
 
@@ -39,15 +39,15 @@ pub(super) const NODES: NodeCommand = NodeCommand::new(
 
 /// CLUSTER INFO
 pub(super) const INFO: NodeCommand =
-    NodeCommand::new(spec("info", "3.0.0", "Tells the state of the cluster."), info);
+    NodeCommand::new(spec("info", "3.0.0", "Returns the state of the cluster."), info);
 
 /// CLUSTER MYID
 pub(super) const MYID: NodeCommand =
-    NodeCommand::new(spec("myid", "3.0.0", "Returns the id of the node.").tips(&[]), my_id);
+    NodeCommand::new(spec("myid", "3.0.0", "Returns the node's ID.").tips(&[]), my_id);
 
 /// CLUSTER MYSHARDID
 pub(super) const MYSHARDID: NodeCommand = NodeCommand::new(
-    spec("myshardid", "7.2.0", "Returns the id of the node's shard."),
+    spec("myshardid", "7.2.0", "Returns the ID of the node's shard."),
     my_shard_id,
 );
 
@@ -67,21 +67,22 @@ const fn of_replicas(name: &'static str, since: &'static str) -> Spec {
 
 /// CLUSTER LINKS
 pub(super) const LINKS: NodeCommand = NodeCommand::new(
-    spec("links", "7.0.0", "Lists the connections of the bus.")
+    spec("links", "7.0.0", "Lists the cluster bus connections.")
         .complexity("O(N) where N is the total number of Cluster nodes"),
     links,
 );
 
 /// CLUSTER COUNT-FAILURE-REPORTS node-id
 pub(super) const COUNT_FAILURE_REPORTS: NodeCommand = NodeCommand::new(
-    spec("count-failure-reports", "3.0.0", "Tells how many nodes take a node for failed.")
-        .differs("1 if this node does, otherwise 0.")
+    spec("count-failure-reports", "3.0.0", "Returns the number of failure reports for a node.")
+        .differs("1 if this node considers it failed, otherwise 0.")
         .sub_args(NODE_ID)
         .flags(ADMIN),
     count_failure_reports,
 );
 
-/// The cluster as clients are to use it. Who asks a node that was removed has to ask another one.
+/// Returns the cluster for a routing query. Fails on a removed node, so that the client asks
+/// another one.
 fn serving(cx: &NodeCx<'_>) -> Result<Rc<Cluster>> {
     let cluster = cluster(cx)?;
     if cluster.is_removed() {
@@ -161,7 +162,7 @@ fn nodes(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Out
     Ok(Outcome::Done)
 }
 
-/// What `CLUSTER INFO` says of the cluster, in lines of `name:value`.
+/// Returns the standard `CLUSTER INFO` fields as `name:value` lines.
 pub(crate) fn state(cluster: &Cluster, tls: bool) -> String {
     let messages = cluster.messages();
     let facts = InfoFacts {
@@ -176,7 +177,7 @@ pub(crate) fn state(cluster: &Cluster, tls: bool) -> String {
 fn info(cx: &mut NodeCx<'_>, _: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
     let cluster = cluster(cx)?;
     let mut text = state(&cluster, cx.session.is_encrypted.get());
-    // Whether the replicas of this node's shard are equal: see `crate::verify`.
+    // Append the result of the last replica verification, and this node's join state.
     let found = cluster.comparison();
     let fields = [
         ("cluster_verified_index", found.index.to_string()),

@@ -1,4 +1,4 @@
-//! Which of the commands of Redis 8.8 there are: a list says so, and this says whether it is right.
+//! Checks the list that records which Redis 8.8 commands are implemented.
 
 use quoris_engine::{Args, Run};
 use quoris_resp::Span;
@@ -9,7 +9,7 @@ use crate::registry::Registry;
 
 const LIST: &str = include_str!("redis_8_8_names.txt");
 
-/// The names of the list, each with the answer to it where there is no such command.
+/// Returns each listed name, with the expected error reply if the command is not implemented.
 fn listed() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
     let lines = LIST.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| match line.split_once(" -> ") {
@@ -18,7 +18,7 @@ fn listed() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
     })
 }
 
-/// What a client is told that asks for a command by name alone.
+/// Returns the error reply for a command sent without arguments.
 fn answer(registry: &Registry, name: &str) -> String {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     for word in name.split('|') {
@@ -41,12 +41,12 @@ fn exactly_the_commands_of_the_list_are_missing() {
         subcommands += usize::from(found.is_some() && name.contains('|'));
         match (found, expected) {
             (Some(_), None) => {}
-            (Some(_), Some(_)) => wrong.push(format!("{name} is there: strike out its answer")),
+            (Some(_), Some(_)) => wrong.push(format!("{name} is implemented: remove its error reply from the list")),
             (None, None) => wrong.push(format!("{name} is missing")),
             (None, Some(expected)) => {
                 let given = answer(&registry, name);
                 if given != expected {
-                    wrong.push(format!("{name} is answered with {given}"));
+                    wrong.push(format!("{name} replies with {given}"));
                 }
             }
         }
@@ -58,14 +58,14 @@ fn exactly_the_commands_of_the_list_are_missing() {
 #[test]
 fn the_list_is_in_order_and_names_nothing_twice() {
     let names: Vec<&str> = listed().map(|(name, _)| name).collect();
-    assert!(names.is_sorted_by(|one, other| one < other), "sort it as bytes");
+    assert!(names.is_sorted_by(|one, other| one < other), "sort the list bytewise");
 }
 
 #[test]
 fn commands_of_the_list_can_be_called() {
     let registry = Registry::new(FAMILIES);
     for (name, _) in listed().filter(|(_, answer)| answer.is_none()) {
-        let named = lookup(&registry, name.as_bytes()).expect("it was said to be there");
+        let named = lookup(&registry, name.as_bytes()).expect("the list marks it as implemented");
         let has_subcommands = matches!(named.command.run, Run::Container(_));
         let can_run = registry.entries().iter().any(|entry| entry.full_name() == name);
         assert!(can_run || has_subcommands, "{name} cannot run");

@@ -1,13 +1,14 @@
-//! What `COMMAND` says of a command, as a line that a person can read:
-//! `name arity [flags] first last step [categories] [tips] [key specifications]`, the latter as
-//! `flags begin kind numbers`. What has no order is sorted.
+//! Formats a `COMMAND INFO` entry as one readable line: `name arity [flags] first last step
+//! [categories] [tips] [key specifications]`. Each key specification is `flags begin kind numbers`.
+//! Unordered sets are sorted.
 //!
-//! The tables beside this file have such lines; `tests/tests/single_node/command_table.rs` makes them of what a
-//! real server answers.
+//! The tables next to this file use this format. `tests/tests/single_node/command_table.rs`
+//! generates them from the replies of a real Redis server.
 
 use quoris_resp::Reply;
 
-/// What Redis says of keys whose fate depends on an option. Ours are looked up for each request.
+/// Redis's flag for keys whose access depends on an option. Quoris resolves the access per request
+/// instead.
 const VARIABLE: &str = "variable_flags";
 
 /// The line of a command, without its subcommands.
@@ -40,31 +41,31 @@ fn key_spec(reply: &Reply) -> String {
 }
 
 fn list(reply: &Reply) -> &[Reply] {
-    reply.as_slice().unwrap_or_else(|| panic!("{reply:?} is no list"))
+    reply.as_slice().unwrap_or_else(|| panic!("{reply:?} is not an array"))
 }
 
 fn word(reply: &Reply) -> String {
     match reply {
         Reply::Integer(number) => number.to_string(),
-        other => other.as_str().unwrap_or_else(|| panic!("{other:?} is no word")).to_owned(),
+        other => other.as_str().unwrap_or_else(|| panic!("{other:?} is not a string")).to_owned(),
     }
 }
 
-/// The words of a set.
+/// Joins the sorted members of a set.
 fn words(reply: &Reply, separator: &str) -> String {
     let mut words: Vec<_> = list(reply).iter().map(word).filter(|word| word != VARIABLE).collect();
     words.sort_unstable();
     words.join(separator)
 }
 
-/// The value behind a key of a map.
+/// Returns the value of `name` in a map.
 fn get<'r>(reply: &'r Reply, name: &str) -> &'r Reply {
     let mut pairs = list(reply).chunks(2);
     let found = pairs.find(|pair| word(&pair[0]) == name);
     &found.unwrap_or_else(|| panic!("{name} is missing"))[1]
 }
 
-/// The values of a map of words.
+/// Joins the values of a map with commas.
 fn values(reply: &Reply) -> String {
     list(reply).iter().skip(1).step_by(2).map(word).collect::<Vec<_>>().join(",")
 }

@@ -1,11 +1,11 @@
-//! The map of `COMMAND DOCS`.
+//! The reply of `COMMAND DOCS`.
 
 use quoris_engine::spec::{Arg, ArgKind};
 use quoris_resp::Writer;
 
 use super::Named;
 
-/// Writes a command's name and the map of what there is to say about it.
+/// Writes a command's name and its documentation map.
 pub(super) fn write(named: Named, reply: &mut Writer<'_>) {
     let spec = &named.command.spec;
     reply.bulk(named.full_name().as_bytes());
@@ -33,7 +33,8 @@ pub(super) fn write(named: Named, reply: &mut Writer<'_>) {
     }
 }
 
-/// Keys and key specifications stand in the same order; the last one may be about several keys.
+/// Maps key arguments to key specifications. They have the same order, and the last specification
+/// may cover several arguments.
 struct Keys {
     seen: usize,
     known: usize,

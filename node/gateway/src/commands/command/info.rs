@@ -6,7 +6,7 @@ use quoris_resp::Writer;
 
 use super::Named;
 
-/// Writes what `COMMAND INFO` says about a command, subcommands included.
+/// Writes a command's `COMMAND INFO` entry, including its subcommands.
 pub(super) fn write(named: Named, reply: &mut Writer<'_>) {
     let (command, spec) = (named.command, &named.command.spec);
     let writes = command.writes();
@@ -49,20 +49,20 @@ fn flags(named: Named) -> Vec<&'static str> {
     flags
 }
 
-/// Whether a command that goes through the log is one that writes as such: what a script does is not
-/// known of EVAL.
+/// Whether a logged command gets the `write` flag. `EVAL` does not, because its effect depends on
+/// the script.
 fn is_a_write(named: Named) -> bool {
     let spec = &named.command.spec;
     spec.group != Group::Scripting || spec.categories.has(Categories::WRITE)
 }
 
-/// Whether a reading command without keys reads the data, and not only a text of its own.
+/// Whether a keyless read accesses the data, as opposed to a subcommand such as `HELP`.
 fn is_about_data(named: Named) -> bool {
     named.container.is_none()
 }
 
-/// First, last and step as they were told before there were key specifications: of the only range,
-/// or of the ranges that lie next to each other.
+/// Returns the legacy first key, last key and step: those of the only range, or of adjacent ranges
+/// merged.
 ///
 /// Source: <https://redis.io/docs/latest/commands/command/>.
 fn legacy_keys(spec: &Spec) -> (i32, i32, i32) {
@@ -87,7 +87,7 @@ fn legacy_keys(spec: &Spec) -> (i32, i32, i32) {
     joined.map_or((0, 0, 0), |(first, last)| (first, last, 1))
 }
 
-/// Where a specification begins and ends, if it is a range of neighbouring words.
+/// Returns the start and the relative end of a specification that covers consecutive arguments.
 fn plain_range(spec: &KeySpec) -> Option<(usize, i32)> {
     match (spec.begin, spec.find) {
         (Begin::Index(at), Find::Range { last, step: 1, .. }) => Some((at, last)),
@@ -95,12 +95,12 @@ fn plain_range(spec: &KeySpec) -> Option<(usize, i32)> {
     }
 }
 
-/// A negative last key counts from the end of the request already.
+/// Converts a relative last key to an argument index. Negative values already count from the end.
 fn from_start(first: usize, last: i32) -> i32 {
     if last < 0 { last } else { first as i32 + last }
 }
 
-/// Whether first, last and step do not tell the whole truth.
+/// Whether the legacy first key, last key and step cannot describe all keys.
 fn has_movable_keys(spec: &Spec) -> bool {
     let specs = || spec.key_specs.iter().flatten();
     match specs().count() {

@@ -1,4 +1,4 @@
-//! The keys of a request that is not executed.
+//! Key extraction for `COMMAND GETKEYS` and `GETKEYSANDFLAGS`.
 
 use quoris_engine::spec::{Flags, KeyAccess};
 use quoris_engine::{Args, Command, CommandError, Result, Run};
@@ -12,13 +12,13 @@ const INVALID_COUNT: CommandError =
 const INVALID_ARGUMENTS: CommandError =
     CommandError::fixed("ERR Invalid arguments specified for command");
 
-/// Words of `COMMAND GETKEYS` before the request.
+/// Number of arguments before the inspected command: `COMMAND GETKEYS`.
 const OWN_WORDS: usize = 2;
 
-/// The keys in the request that begins at the third word, each with what is done to it.
+/// Returns the keys of the command that starts at the third argument, with their access flags.
 ///
 /// # Errors
-/// Redis's texts for a command that does not exist, has no keys or is called wrongly.
+/// Returns Redis's errors if the command is unknown, has no keys or has invalid arguments.
 pub(super) fn find<'a>(registry: &Registry, args: &Args<'a>) -> Result<Vec<(&'a [u8], KeyAccess)>> {
     let command = command(registry, args).ok_or(INVALID_COMMAND)?;
     let spec = &command.spec;

@@ -6,20 +6,19 @@ use quoris_resp::glob::{self, Case};
 
 use super::Named;
 
-/// Which commands are named.
+/// Selects the commands to list.
 pub(super) enum Filter<'a> {
-    /// All.
     All,
-    /// None: those of a module, or of a category that does not exist.
+    /// Matches nothing: a module, or an unknown category.
     None,
-    /// Those of an ACL category.
+    /// Commands in an ACL category.
     Category(Categories),
-    /// Those whose full name fits a pattern.
+    /// Commands whose full name matches a glob pattern.
     Pattern(&'a [u8]),
 }
 
 impl<'a> Filter<'a> {
-    /// Reads `FILTERBY kind value`.
+    /// Parses `FILTERBY kind value`.
     ///
     /// # Errors
     /// A syntax error.
@@ -42,7 +41,6 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Whether a command is to be named.
     pub(super) fn accepts(&self, named: Named) -> bool {
         match self {
             Filter::All => true,

@@ -1,4 +1,4 @@
-//! COMMAND: what clients may ask about commands. Everything is derived from the declarations.
+//! `COMMAND`: introspection of the command table, derived from the command declarations.
 
 mod docs;
 mod info;
@@ -48,7 +48,7 @@ const COUNT: NodeCommand = NodeCommand::new(sub("count", "2.8.13", "Counts the c
 
 /// COMMAND DOCS [command-name ...]
 const DOCS: NodeCommand = NodeCommand::new(
-    sub("docs", "7.0.0", "Documents commands.")
+    sub("docs", "7.0.0", "Returns the documentation of commands.")
         .sub_args(NAMES)
         .complexity(PER_COMMAND)
         .tips(UNORDERED),
@@ -57,7 +57,7 @@ const DOCS: NodeCommand = NodeCommand::new(
 
 /// COMMAND GETKEYS command [arg ...]
 const GETKEYS: NodeCommand = NodeCommand::new(
-    sub("getkeys", "2.8.13", "Finds the keys of a request.")
+    sub("getkeys", "2.8.13", "Extracts the keys from a command.")
         .sub_args(ANY_COMMAND)
         .complexity(PER_WORD),
     getkeys,
@@ -65,7 +65,7 @@ const GETKEYS: NodeCommand = NodeCommand::new(
 
 /// COMMAND GETKEYSANDFLAGS command [arg ...]
 const GETKEYSANDFLAGS: NodeCommand = NodeCommand::new(
-    sub("getkeysandflags", "7.0.0", "Finds the keys of a request and what is done with them.")
+    sub("getkeysandflags", "7.0.0", "Extracts the keys and their access flags from a command.")
         .sub_args(ANY_COMMAND)
         .complexity(PER_WORD),
     getkeysandflags,
@@ -86,7 +86,7 @@ const INFO: NodeCommand = NodeCommand::new(
 
 /// COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]
 const LIST: NodeCommand = NodeCommand::new(
-    sub("list", "7.0.0", "Names the commands.")
+    sub("list", "7.0.0", "Lists command names.")
         .sub_args(&[one_of(
             "filterby",
             &[
@@ -137,7 +137,6 @@ impl Named {
         self.container.map_or_else(|| name.to_owned(), |container| format!("{container}|{name}"))
     }
 
-    /// Its subcommands.
     fn subcommands(self) -> impl ExactSizeIterator<Item = Named> {
         let subs: &'static [Command] = match self.command.run {
             Run::Container(subs) => subs,

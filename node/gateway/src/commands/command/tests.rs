@@ -1,5 +1,4 @@
-//! `COMMAND INFO` beside what redis-server 8.8 answers: a table with a [line](described::line) for each
-//! command.
+//! Compares `COMMAND INFO` with the recorded replies of redis-server 8.8, one line per command.
 
 use quoris_resp::{Protocol, Reply, Writer};
 
@@ -9,14 +8,14 @@ use crate::registry::Registry;
 
 const TABLE: &str = include_str!("redis_8_8.txt");
 
-/// Commands that are described in another way, and why.
+/// Commands whose entry intentionally differs, and why.
 const OTHERWISE: &[(&str, &str)] = &[
-    ("acl|deluser", "one node tells all others"),
-    ("acl|save", "one node tells all others"),
-    ("acl|setuser", "one node tells all others"),
-    ("asking", "it is answered at any time"),
-    ("cluster|bumpepoch", "it is always refused"),
-    ("cluster|migration", "PAUSE and RESUME take less"),
+    ("acl|deluser", "ACL changes are replicated to all nodes"),
+    ("acl|save", "ACL changes are replicated to all nodes"),
+    ("acl|setuser", "ACL changes are replicated to all nodes"),
+    ("asking", "it is also allowed while loading or stale"),
+    ("cluster|bumpepoch", "it is always rejected"),
+    ("cluster|migration", "PAUSE and RESUME take fewer arguments"),
     ("cluster|reset", "scripts cannot call any of them"),
     ("exec", "it can have conditions, as in Valkey"),
     ("lolwut", "it reads no data"),
@@ -27,9 +26,9 @@ const OTHERWISE: &[(&str, &str)] = &[
     ("pfdebug", "it may change the form of the value"),
     ("pfmerge", "the destination may get smaller registers"),
     ("pfselftest", "it reads no data"),
-    ("psubscribe", "memory of the data has nothing to do with it"),
-    ("ssubscribe", "memory of the data has nothing to do with it"),
-    ("subscribe", "memory of the data has nothing to do with it"),
+    ("psubscribe", "it is not subject to maxmemory"),
+    ("ssubscribe", "it is not subject to maxmemory"),
+    ("subscribe", "it is not subject to maxmemory"),
     ("waitaof", "it is about one shard"),
     ("xackdel", "it changes no entry"),
 ];

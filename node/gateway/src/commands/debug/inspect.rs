@@ -1,4 +1,4 @@
-//! What is in the keyspace: DEBUG OBJECT, DIGEST and DIGEST-VALUE.
+//! Keyspace inspection: `DEBUG OBJECT`, `DIGEST` and `DIGEST-VALUE`.
 
 use quoris_engine::inspect::Inspection;
 use quoris_engine::{Args, CommandError, Result};
@@ -13,7 +13,7 @@ fn look(cx: &NodeCx<'_>, key: &[u8]) -> Option<Inspection> {
     engine.inspect(cx.session.db.get(), key, cx.gateway.clock.unix_ms())
 }
 
-/// There is no address to show that would mean anything.
+/// The address in the reply is always 0, because there is no meaningful one.
 pub(super) fn object(cx: &NodeCx<'_>, key: &[u8], reply: &mut Writer<'_>) -> Result {
     let found = look(cx, key).ok_or(NO_SUCH_KEY)?;
     let lru = (cx.gateway.clock.unix_ms() / 1000).saturating_sub(found.idle_seconds.into());
@@ -29,7 +29,7 @@ pub(super) fn object(cx: &NodeCx<'_>, key: &[u8], reply: &mut Writer<'_>) -> Res
     Ok(())
 }
 
-/// Forty digits as in Redis, and all zeros for no keys.
+/// Replies with 40 hex digits, as Redis does; all zeros for an empty keyspace.
 pub(super) fn digest(cx: &NodeCx<'_>, reply: &mut Writer<'_>) {
     let digest = cx.gateway.shard.engine.borrow().content_digest();
     reply.simple(&format!("{digest:040x}"));

@@ -1,4 +1,4 @@
-//! DEBUG: what tests and the audience may do, if `enable-debug-command` lets them.
+//! `DEBUG`: commands for testing, gated by `enable-debug-command`.
 
 mod inspect;
 mod protocol;
@@ -17,8 +17,8 @@ pub(super) const COMMANDS: &[NodeCommand] = &[DEBUG];
 
 /// DEBUG subcommand [arg ...]
 const DEBUG: NodeCommand = NodeCommand::new(
-    Spec::new("debug", Group::Server, "1.0.0", "Helps to test the server.")
-        .differs("Has the subcommands that `DEBUG HELP` lists.")
+    Spec::new("debug", Group::Server, "1.0.0", "A container for debugging commands.")
+        .differs("Supports the subcommands that `DEBUG HELP` lists.")
         .args(&[string("subcommand"), string("arg").optional().multiple()])
         .arity(-2)
         .complexity("Depends on subcommand.")
@@ -26,7 +26,7 @@ const DEBUG: NodeCommand = NodeCommand::new(
     debug,
 );
 
-/// Nobody needs the node to sleep for longer, and its followers give it up much sooner.
+/// Cap for `DEBUG SLEEP`. Followers elect a new leader long before this.
 const LONGEST_SLEEP: Duration = Duration::from_mins(1);
 
 const FORBIDDEN: CommandError = CommandError::fixed(
@@ -35,16 +35,16 @@ const FORBIDDEN: CommandError = CommandError::fixed(
 const BAD_RELOAD: CommandError =
     CommandError::fixed("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.");
 const RELOAD_OPTION: CommandError =
-    CommandError::fixed("ERR DEBUG RELOAD without saving first is not possible here");
+    CommandError::fixed("ERR DEBUG RELOAD options are not supported");
 const WALKING: CommandError =
-    CommandError::fixed("ERR the state is being saved or compared, try again later");
+    CommandError::fixed("ERR a snapshot or verification is in progress, try again later");
 const BAD_THRESHOLD: CommandError =
     CommandError::fixed("ERR argument must be a memory value bigger than 1 and smaller than 4gb");
 
 const LINES: &[&str] = &[
     "CHANGE-REPL-ID",
     "    Change the replication IDs of the instance.",
-    "    There are none here: nothing happens.",
+    "    Has no effect in Quoris.",
     "DIGEST",
     "    Output a hex signature representing the current DB content.",
     "DIGEST-VALUE <key> [<key> ...]",
@@ -66,17 +66,17 @@ const LINES: &[&str] = &[
     "    true, false.",
     "QUICKLIST-PACKED-THRESHOLD <size>",
     "    Sets the threshold for elements to be inserted as plain vs packed nodes",
-    "    Lists are kept in another way here: nothing happens.",
+    "    Has no effect in Quoris, which encodes lists differently.",
     "RELOAD",
     "    Save the state as a snapshot in memory and restore it from that.",
     "REPLYBUFFER PEAK-RESET-TIME <NEVER||RESET|time>",
     "    Sets the time (in milliseconds) to wait between client reply buffer peak resets.",
-    "    Buffers are shared here: nothing happens.",
+    "    Has no effect in Quoris, which shares reply buffers.",
     "REPLYBUFFER RESIZING <0|1>",
     "    Enable or disable the reply buffer resize cron job",
-    "    Buffers are shared here: nothing happens.",
+    "    Has no effect in Quoris, which shares reply buffers.",
     "SET-DISABLE-DENY-SCRIPTS <0|1>",
-    "    Setting it to 1 lets scripts call commands that are refused to them.",
+    "    Setting it to 1 lets scripts call commands that are normally denied to them.",
     "SET-ACTIVE-EXPIRE <0|1>",
     "    Setting it to 0 disables expiring keys in background when they are not",
     "    accessed (otherwise the Redis behavior). Setting it to 1 reenables back the",
@@ -113,7 +113,7 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
             reply.ok();
         }
         (b"set-disable-deny-scripts", 3) => {
-            // It is the same on every replica, so it is the leader's to change.
+            // This is a replicated setting, so only the leader can change it.
             if !cx.gateway.shard.leads() {
                 return Err(replies::DEBUG_ON_LEADER);
             }
@@ -134,12 +134,12 @@ fn debug(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<
     Ok(Outcome::Done)
 }
 
-/// Any number but zero is on, and so is nothing that is no number.
+/// Any nonzero integer means on; anything else means off.
 fn is_on(word: &[u8]) -> bool {
     parse_i64(word).is_some_and(|number| number != 0)
 }
 
-/// A word that is no number is no time at all.
+/// A non-numeric duration counts as zero.
 fn sleep(cx: &NodeCx<'_>, word: &[u8]) {
     let seconds = parse_double(word).unwrap_or(0.0);
     let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
@@ -173,14 +173,14 @@ fn is_about_buffers(what: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// The state goes through the form that it has on disk and between nodes.
+/// Round-trips the state through the snapshot format, in memory.
 fn reload(cx: &NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result {
     if let Some(option) = args.try_get(2) {
         let known = [&b"merge"[..], b"noflush", b"nosave"];
         let is_known = known.iter().any(|word| option.eq_ignore_ascii_case(word));
         return Err(if is_known { RELOAD_OPTION } else { BAD_RELOAD });
     }
-    // A script that calls this runs in the engine that would be replaced.
+    // The engine is borrowed if a script called this command, and cannot be replaced then.
     let mut engine = cx.gateway.shard.engine.try_borrow_mut().map_err(|_| replies::NOT_IN_EXEC)?;
     if engine.is_writing_snapshot() || engine.is_digesting() {
         return Err(WALKING);

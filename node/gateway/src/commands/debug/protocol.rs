@@ -1,4 +1,4 @@
-//! A reply of every type, for the tests of clients: DEBUG PROTOCOL.
+//! `DEBUG PROTOCOL`: a sample reply of each RESP type, for testing clients.
 
 use quoris_engine::{CommandError, Result};
 use quoris_resp::Writer;
@@ -10,13 +10,13 @@ const ONLY_RESP3: CommandError = CommandError::fixed("ERR RESP2 is not supported
 
 const BIG_NUMBER: &[u8] = b"1234567999999999999999999999999999999";
 
-#[expect(clippy::approx_constant, reason = "it is what Redis answers")]
+#[expect(clippy::approx_constant, reason = "Redis replies with this value")]
 const DOUBLE: f64 = 3.141;
 
-/// Writes a reply of a type.
+/// Writes the sample reply of the type `kind`.
 ///
 /// # Errors
-/// That there is no such type, or none in RESP2.
+/// Fails if the type is unknown, or is `push` on a RESP2 connection.
 pub(super) fn sample(kind: &[u8], reply: &mut Writer<'_>) -> Result {
     match kind.to_ascii_lowercase().as_slice() {
         b"string" => reply.bulk(b"Hello World"),
@@ -82,7 +82,7 @@ mod tests {
         String::from_utf8(out).expect("the samples are ASCII").replace("\r\n", "~")
     }
 
-    /// What redis-server 7.0.15 answers.
+    /// The expected values are from redis-server 7.0.15.
     #[test]
     fn samples_are_those_of_redis() {
         let three = [

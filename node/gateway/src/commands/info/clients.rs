@@ -1,4 +1,4 @@
-//! Who is connected: `clients`.
+//! The `clients` section of `INFO`.
 
 use super::{Section, fields, no_lines};
 use crate::session::{Hold, Session};

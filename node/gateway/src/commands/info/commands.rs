@@ -1,4 +1,4 @@
-//! What commands did: `commandstats`, `errorstats` and `latencystats`.
+//! The `commandstats`, `errorstats` and `latencystats` sections of `INFO`.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! What the fields of INFO are made from, gathered once per call.
+//! The inputs of the `INFO` fields, collected once per call.
 
 use std::cell::Ref;
 
@@ -9,7 +9,6 @@ use quoris_shard::Load;
 use crate::gateway::Gateway;
 use crate::process::{CpuUse, MemoryUse, Process};
 
-/// What the fields of INFO are made from.
 pub(super) struct Facts<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) config: Ref<'a, Config>,
@@ -48,7 +47,7 @@ impl<'a> Facts<'a> {
     }
 }
 
-/// Bytes as Redis writes them for people.
+/// Formats a size like Redis's `*_human` fields.
 pub(super) fn human(bytes: u64) -> String {
     const UNITS: [char; 5] = ['K', 'M', 'G', 'T', 'P'];
     if bytes < 1024 {
@@ -59,7 +58,7 @@ pub(super) fn human(bytes: u64) -> String {
     format!("{size:.2}{}", UNITS[unit as usize - 1])
 }
 
-/// A quotient with two decimals; zero if there is nothing to divide by.
+/// Formats a quotient with two decimals, or zero if the divisor is zero.
 pub(super) fn ratio(of: u64, by: u64) -> String {
     let quotient = if by == 0 { 0.0 } else { of as f64 / by as f64 };
     format!("{quotient:.2}")

@@ -1,4 +1,4 @@
-//! The keys and the cluster: `keyspace` and `cluster`.
+//! The `keyspace` and `cluster` sections of `INFO`.
 
 use std::fmt::Write as _;
 

@@ -1,7 +1,7 @@
-//! What the node occupies: `memory`.
+//! The `memory` section of `INFO`.
 //!
-//! Redis counts its own allocations; here the allocator is asked, so that `used_memory` is what the
-//! node has allocated. Overhead is what is not in entries or collections.
+//! Redis counts its own allocations. Quoris queries the allocator, so `used_memory` is everything
+//! that the node has allocated. The overhead is the memory that was in use at startup.
 
 use quoris_engine::scripting::ScriptingFacts;
 
@@ -81,7 +81,7 @@ fields! { FIELDS:
     "quoris_entry_bytes" => |facts| facts.gateway.shard.engine.borrow().keyspace().used_bytes(),
 }
 
-/// What has come since the start.
+/// Returns the memory allocated since startup.
 fn dataset(allocated: u64, start: u64) -> u64 {
     allocated.saturating_sub(start)
 }
@@ -90,7 +90,7 @@ fn scripting(gateway: &Gateway) -> ScriptingFacts {
     gateway.shard.engine.borrow().scripting_facts()
 }
 
-/// What scripts and functions occupy beside the interpreter.
+/// Returns the memory of cached scripts and functions, excluding the interpreter.
 fn script_bytes(gateway: &Gateway) -> usize {
     let facts = scripting(gateway);
     facts.script_bytes + facts.function_bytes
@@ -100,7 +100,7 @@ fn difference(of: u64, from: u64) -> i64 {
     of as i64 - from as i64
 }
 
-/// A share in percent, as INFO writes it.
+/// Formats a percentage with two decimals.
 fn percent(of: u64, all: u64) -> String {
     let share = if all == 0 { 0.0 } else { of as f64 * 100.0 / all as f64 };
     format!("{share:.2}%")

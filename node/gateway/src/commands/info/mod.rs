@@ -1,8 +1,8 @@
-//! INFO: what a node knows about itself, in sections of `name:value` lines.
+//! `INFO`: the node's state, in sections of `name:value` lines.
 //!
-//! Names are Redis's wherever it has one for the thing, because tools look for them; what only this
-//! server has begins with `quoris_`. Monitoring reads many fields about things that there are none of here, such as
-//! forks: they say 0. What would have to be invented is left out.
+//! Fields use Redis's names wherever Redis has one, because tools look for them; Quoris-specific
+//! fields start with `quoris_`. Monitoring tools also expect fields for things that do not exist
+//! here, such as forks, and those report 0. Fields without a truthful value are omitted.
 
 mod clients;
 mod commands;
@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[INFO];
 
 /// INFO [section ...]
 const INFO: NodeCommand = NodeCommand::new(
-    Spec::new("info", Group::Server, "1.0.0", "Tells what the node knows about itself.")
+    Spec::new("info", Group::Server, "1.0.0", "Returns information and statistics about the node.")
         .differs("Fields about the log and the shard begin with `quoris_`.")
         .args(&[string("section").optional().multiple()])
         .flags(Flags::LOADING.or(Flags::STALE))
@@ -38,10 +38,10 @@ const INFO: NodeCommand = NodeCommand::new(
     info,
 );
 
-/// A field and how to find its value; `None` if it does not apply at present.
+/// A field's name and getter. The getter returns `None` if the field does not currently apply.
 struct Field(&'static str, fn(&Facts<'_>) -> Option<String>);
 
-/// Declares fields whose values print themselves: `fields![NAME: "name" => |facts| value, …]`.
+/// Declares a list of fields: `fields![NAME: "name" => |facts| value, …]`.
 macro_rules! fields {
     ($list:ident: $($name:literal => $value:expr),+ $(,)?) => {
         const $list: &[$crate::commands::info::Field] = &[
@@ -54,12 +54,12 @@ macro_rules! fields {
 }
 pub(super) use fields;
 
-/// Prints the value of a field.
+/// Formats a field's value, or returns `None` to omit the field.
 trait Shown {
     fn shown(self) -> Option<String>;
 }
 
-/// A value that there may be none of.
+/// A value whose field is omitted if it is `None`.
 struct Maybe<T>(Option<T>);
 
 macro_rules! shown {
@@ -86,19 +86,18 @@ impl<T: Shown> Shown for Maybe<T> {
     }
 }
 
-/// A section.
 struct Section {
-    /// As a client asks for it.
+    /// The argument that selects it.
     name: &'static str,
-    /// As its heading says it.
+    /// The heading in the reply.
     title: &'static str,
-    /// Shown to a client that does not ask for any in particular.
+    /// Included if the client names no section.
     by_default: bool,
     fields: &'static [Field],
-    /// Names of fields that count what there is none of here: they say 0, because monitoring reads
+    /// Fields that do not apply to Quoris. They are reported as 0 because monitoring tools read
     /// them.
     zeros: &'static [&'static str],
-    /// Appends lines of which there are more or fewer.
+    /// Appends lines whose number varies, such as one per database.
     lines: fn(&Facts<'_>, &mut String),
 }
 
@@ -119,7 +118,7 @@ const SECTIONS: &[Section] = &[
     keyspace::SECTION,
 ];
 
-/// A section has no lines but its fields.
+/// [`Section::lines`] for a section that has only fixed fields.
 fn no_lines(_: &Facts<'_>, _: &mut String) {}
 
 fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
@@ -128,7 +127,7 @@ fn info(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result<O
     Ok(Outcome::Done)
 }
 
-/// The sections that some words ask for, in their usual order.
+/// Renders the sections that the arguments select, in the standard order.
 pub(crate) fn text(gateway: &Gateway, words: &[&[u8]]) -> String {
     let facts = Facts::gather(gateway);
     let mut out = String::new();
@@ -171,7 +170,7 @@ mod tests {
         for section in SECTIONS {
             let names = section.fields.iter().map(|Field(name, _)| name);
             for name in names.chain(section.zeros) {
-                assert!(seen.insert(name), "{name} is there twice");
+                assert!(seen.insert(name), "{name} is declared twice");
             }
         }
     }

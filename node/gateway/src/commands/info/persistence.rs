@@ -1,6 +1,6 @@
-//! The log and the snapshots: `persistence`.
+//! The `persistence` section of `INFO`.
 //!
-//! The log is Redis's AOF in all but name; a snapshot is its dump.
+//! The `aof_*` fields describe the Raft log, and the `rdb_*` fields describe snapshots.
 
 use std::time::Duration;
 
@@ -76,12 +76,13 @@ fields! { FIELDS:
     "loading_eta_seconds" => |facts| Maybe(facts.load.map(|load| load.left().as_secs())),
 }
 
-/// The disk that the log and the snapshots are on.
+/// Returns the usage of the file system that holds the data directory.
 fn disk(facts: &Facts<'_>) -> Option<DiskUse> {
     facts.gateway.observe.process().disk(facts.config.dir())
 }
 
-/// For how long one has been under way. What the shard writes without being asked is a save.
+/// Returns how long a snapshot with this purpose has been running. Automatic snapshots count as
+/// saves.
 fn under_way(facts: &Facts<'_>, purpose: Purpose) -> Option<Duration> {
     let since = match facts.gateway.shard.saves.job() {
         Some(job) => (job.purpose == purpose).then_some(job.since),
@@ -95,18 +96,18 @@ fn status(facts: &Facts<'_>, purpose: Purpose) -> &'static str {
     if is_failing || facts.gateway.shard.saves.record(purpose).failed { "err" } else { "ok" }
 }
 
-/// How many keys of the snapshot under way have been written, and how many there are.
+/// Returns the keys written so far and the total keys of the snapshot in progress.
 fn keys(facts: &Facts<'_>) -> (u64, u64) {
     let progress = facts.gateway.shard.engine.borrow().snapshot_progress();
     progress.filter(|_| facts.saving.since.is_some()).unwrap_or_default()
 }
 
-/// How long the last one took, or -1, in seconds.
+/// Returns the duration of the last snapshot in seconds, or -1.
 fn last(facts: &Facts<'_>, purpose: Purpose) -> i64 {
     seconds(facts.gateway.shard.saves.record(purpose).took)
 }
 
-/// How long the one under way takes, or -1, in seconds.
+/// Returns the duration of the running snapshot in seconds, or -1.
 fn current(facts: &Facts<'_>, purpose: Purpose) -> i64 {
     seconds(under_way(facts, purpose))
 }

@@ -1,7 +1,6 @@
-//! The shard: `replication`, in the words of Redis where they fit.
+//! The `replication` section of `INFO`, in Redis's terms where they fit.
 //!
-//! Offsets are indexes of the shard's log. Servers of another kind that follow this node come behind its
-//! followers in the shard.
+//! Offsets are indexes in the shard's log. Redis replicas are listed after the shard's followers.
 
 use std::fmt::Write as _;
 
@@ -104,7 +103,7 @@ fn leader(facts: &Facts<'_>) -> Option<(String, u16)> {
     facts.gateway.upstream.master().or_else(elected)
 }
 
-/// The followers whose addresses are known, with what they hold.
+/// Returns the address and replicated index of each follower whose address is known.
 fn reachable<'a>(facts: &'a Facts<'_>) -> impl Iterator<Item = (String, u16, u64)> + 'a {
     let routes = facts.gateway.routes();
     let replicated = facts.status.replicated.iter().filter(|_| facts.leads);

@@ -1,4 +1,4 @@
-//! The node as a process: `server` and `cpu`.
+//! The `server`, `cpu` and `modules` sections of `INFO`.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) const MODULES: Section = Section {
     lines: no_lines,
 };
 
-/// The clock of least-recently-used keys has 24 bits of seconds.
+/// Redis's LRU clock counts seconds in 24 bits.
 const LRU_CLOCK_MAX: u64 = (1 << 24) - 1;
 
 fields! { SERVER:

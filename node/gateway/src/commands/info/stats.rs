@@ -1,4 +1,4 @@
-//! What is counted: `stats`.
+//! The `stats` and `hotkeys` sections of `INFO`.
 
 use std::fmt::Write as _;
 
@@ -112,24 +112,24 @@ fields! { FIELDS:
     "quoris_changes" => |facts| facts.gateway.shard.counts.changes.get(),
 }
 
-/// How often clients were refused something for a reason.
+/// Returns the number of ACL denials with this reason.
 fn denied(facts: &Facts<'_>, reason: Reason) -> u64 {
     facts.gateway.stats.denied[reason as usize].get()
 }
 
-/// How many keys never make room for others.
+/// Returns the number of keys that are exempt from eviction.
 fn blessed_keys(facts: &Facts<'_>) -> usize {
     let engine = facts.gateway.shard.engine.borrow();
     let keyspace = engine.keyspace();
     (0..keyspace.database_count()).map(|db| keyspace.database(db).blessed_len()).sum()
 }
 
-/// How long the loop was at work. It has a thread of its own, which otherwise sleeps.
+/// Returns the event loop's busy time, which is the CPU time of the node thread.
 fn busy_micros(facts: &Facts<'_>) -> u64 {
     (facts.cpu.thread_system + facts.cpu.thread_user).as_micros() as u64
 }
 
-/// What the node does on its own account: see [`crate::budget`].
+/// Appends a line with the time spent on each background task.
 fn steps(facts: &Facts<'_>, out: &mut String) {
     facts.gateway.shard.budget.each(|name, spent| {
         let _ = write!(

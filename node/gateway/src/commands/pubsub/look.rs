@@ -1,4 +1,4 @@
-//! PUBSUB: what is subscribed to on this node.
+//! `PUBSUB`: introspection of this node's subscriptions.
 
 use quoris_engine::spec::{Flags, Spec, pattern, string};
 use quoris_engine::{Args, CommandError, Result};
@@ -12,7 +12,7 @@ use crate::subcommands;
 
 /// PUBSUB subcommand
 pub(super) const PUBSUB: NodeCommand = NodeCommand::container(
-    about_channels("pubsub", "2.8.0", "Tells who has subscribed to what.")
+    about_channels("pubsub", "2.8.0", "A container for pub/sub introspection commands.")
         .arity(-2)
         .complexity("Depends on subcommand."),
     SUBCOMMANDS,
@@ -52,7 +52,7 @@ const NUMSUB: NodeCommand = NodeCommand::new(
 
 /// PUBSUB SHARDCHANNELS [pattern]
 const SHARDCHANNELS: NodeCommand = NodeCommand::new(
-    sub("shardchannels", "7.0.0", "Lists the channels of this shard that have subscribers.")
+    sub("shardchannels", "7.0.0", "Lists the shard channels that have subscribers.")
         .sub_args(&[pattern("pattern").optional()])
         .complexity("O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels)."),
     |cx, args, reply| names(cx, Kind::Shard, args, reply),
@@ -60,7 +60,7 @@ const SHARDCHANNELS: NodeCommand = NodeCommand::new(
 
 /// PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]]
 const SHARDNUMSUB: NodeCommand = NodeCommand::new(
-    sub("shardnumsub", "7.0.0", "Counts the subscribers of channels of this shard.")
+    sub("shardnumsub", "7.0.0", "Counts the subscribers of shard channels.")
         .sub_args(&[SHARD_CHANNEL.optional().multiple()])
         .complexity("O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels"),
     |cx, args, reply| counts(cx, Kind::Shard, args, reply),

@@ -1,4 +1,4 @@
-//! Publish and subscribe; what happens behind it is in [`crate::pubsub`].
+//! The pub/sub commands. The implementation is in [`crate::pubsub`].
 
 mod look;
 mod publish;
@@ -26,7 +26,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[
 const FLAGS: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
 const SHARD_CHANNEL: Arg = string("shardchannel");
 
-/// Channels of a shard from the first word to the `last`.
+/// A key specification for shard channels from the first argument to `last`.
 const fn shard_channels(last: i32) -> [Option<KeySpec>; 3] {
     let find = Find::Range { last, step: 1, limit: 0 };
     [Some(KeySpec { begin: Begin::Index(1), find, access: KeyAccess::NOT_KEY }), None, None]
@@ -36,8 +36,8 @@ const fn about_channels(name: &'static str, since: &'static str, summary: &'stat
     Spec::new(name, Group::PubSub, since, summary)
 }
 
-/// Why a client that has subscribed may not run a command: in RESP2 it could not tell the reply
-/// from a message.
+/// Returns the error for a command that a subscribed RESP2 client may not run, because it could not
+/// distinguish the reply from a message.
 #[cold]
 pub(crate) fn refusal(session: &Session, entry: &Entry) -> Option<CommandError> {
     const ALLOWED: [&str; 9] = [

@@ -13,7 +13,7 @@ pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
     about_channels("publish", "2.0.0", "Sends a message to the subscribers of a channel.")
         .args(&[string("channel"), string("message")])
         .channels(Channels::One)
-        .differs("A script is told 0: how many there are, each node knows for itself.")
+        .differs("Returns 0 in a script, because the number of subscribers differs between replicas.")
         .complexity("O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).")
         .flags(FLAGS.or(Flags::FAST)),
     publish,
@@ -21,11 +21,11 @@ pub(super) const PUBLISH: NodeCommand = NodeCommand::new(
 
 /// SPUBLISH shardchannel message
 pub(super) const SPUBLISH: NodeCommand = NodeCommand::new(
-    about_channels("spublish", "7.0.0", "Sends a message to the subscribers of a shard's channel.")
+    about_channels("spublish", "7.0.0", "Sends a message to the subscribers of a shard channel.")
         .args(&[SHARD_CHANNEL, string("message")])
         .keys(shard_channels(0))
         .channels(Channels::One)
-        .differs("A script is told 0: how many there are, each node knows for itself.")
+        .differs("Returns 0 in a script, because the number of subscribers differs between replicas.")
         .complexity(
             "O(N) where N is the number of clients subscribed to the receiving shard channel.",
         )
@@ -42,13 +42,14 @@ fn spublish(cx: &mut NodeCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Resu
 }
 
 fn send(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) -> Result<Outcome> {
-    // Inside EXEC the reply is a part of another, in which no message may stand.
+    // Inside `EXEC` this reply is an array element, so no message may be written after it.
     let is_alone = !cx.session.in_exec.get();
     let mut messages = Vec::new();
     let own = is_alone.then_some(Own { id: cx.session.id, messages: &mut messages });
     let sent = cx.gateway.publish(kind, &args[1], &args[2], own);
     reply.count(sent);
-    // Since 7.2 a client that publishes to itself has the reply first.
+    // As in Redis 7.2 and later, a client that publishes to itself gets the reply before the
+    // message.
     reply.raw(&messages);
     Ok(Outcome::Done)
 }

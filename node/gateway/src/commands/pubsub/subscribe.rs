@@ -1,4 +1,4 @@
-//! SUBSCRIBE, UNSUBSCRIBE and their siblings for patterns and for the channels of shards.
+//! `SUBSCRIBE`, `UNSUBSCRIBE` and their pattern and shard channel variants.
 
 use std::rc::Rc;
 
@@ -18,7 +18,7 @@ const fn sub(name: &'static str, since: &'static str, summary: &'static str) -> 
 
 /// SUBSCRIBE channel [channel ...]
 pub(super) const SUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("subscribe", "2.0.0", "Begins to receive the messages of channels.")
+    sub("subscribe", "2.0.0", "Subscribes to channels.")
         .args(&[string("channel").multiple()])
         .channels(Channels::All)
         .complexity("O(N) where N is the number of channels to subscribe to."),
@@ -30,7 +30,7 @@ pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
     sub(
         "psubscribe",
         "2.0.0",
-        "Begins to receive the messages of all channels that fit a pattern.",
+        "Subscribes to all channels that match a pattern.",
     )
     .args(&[pattern("pattern").multiple()])
     .channels(Channels::Patterns)
@@ -40,7 +40,7 @@ pub(super) const PSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// SSUBSCRIBE shardchannel [shardchannel ...]
 pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("ssubscribe", "7.0.0", "Begins to receive the messages of channels of a shard.")
+    sub("ssubscribe", "7.0.0", "Subscribes to shard channels.")
         .args(&[SHARD_CHANNEL.multiple()])
         .keys(shard_channels(-1))
         .channels(Channels::All)
@@ -50,7 +50,7 @@ pub(super) const SSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// UNSUBSCRIBE [channel [channel ...]]
 pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("unsubscribe", "2.0.0", "Ends what SUBSCRIBE began.")
+    sub("unsubscribe", "2.0.0", "Unsubscribes from channels.")
         .args(&[string("channel").optional().multiple()])
         .complexity("O(N) where N is the number of clients already subscribed to a channel."),
     |cx, args, reply| leave(cx, Kind::Channel, args, reply),
@@ -58,7 +58,7 @@ pub(super) const UNSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// PUNSUBSCRIBE [pattern [pattern ...]]
 pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("punsubscribe", "2.0.0", "Ends what PSUBSCRIBE began.")
+    sub("punsubscribe", "2.0.0", "Unsubscribes from patterns.")
         .args(&[pattern("pattern").optional().multiple()])
         .complexity("O(N+M) where N is the number of patterns the client is already subscribed and M is the number of total patterns subscribed in the system (by any client)."),
     |cx, args, reply| leave(cx, Kind::Pattern, args, reply),
@@ -66,7 +66,7 @@ pub(super) const PUNSUBSCRIBE: NodeCommand = NodeCommand::new(
 
 /// SUNSUBSCRIBE [shardchannel [shardchannel ...]]
 pub(super) const SUNSUBSCRIBE: NodeCommand = NodeCommand::new(
-    sub("sunsubscribe", "7.0.0", "Ends what SSUBSCRIBE began.")
+    sub("sunsubscribe", "7.0.0", "Unsubscribes from shard channels.")
         .args(&[SHARD_CHANNEL.optional().multiple()])
         .keys(shard_channels(-1))
         .complexity("O(N) where N is the number of clients already subscribed to a shard channel."),
@@ -79,7 +79,7 @@ fn enter(cx: &NodeCx<'_>, kind: Kind, args: Args<'_>, reply: &mut Writer<'_>) ->
     }
     let names: Vec<Rc<[u8]>> = args.from(1).map(Rc::from).collect();
     let hub = &cx.gateway.pubsub;
-    // Inside EXEC nothing waits.
+    // Inside `EXEC` the command cannot wait for other nodes to acknowledge the subscription.
     let announced =
         if cx.session.in_exec.get() { None } else { hub.announce(cx.gateway, kind, &names) };
     let Some(announcement) = announced else {

@@ -1,7 +1,7 @@
-//! From when until when a certificate is valid, and whom it is for.
+//! Reads the validity period and the subject's common name from an X.509 certificate.
 //!
-//! rustls leaves a server's own certificate to its clients to judge, and does not tell what is in a
-//! client's. So the little that is needed is read here (RFC 5280, section 4.1):
+//! rustls neither checks a server's own certificate nor exposes the contents of a client's, so this
+//! module parses the few DER fields needed (RFC 5280, section 4.1):
 //!
 //! ```text
 //! Certificate SEQUENCE
@@ -20,13 +20,14 @@ const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
-/// The first and the last second of a certificate, as `2050-12-31T23:59:59`; nothing if it is none.
+/// Returns `notBefore` and `notAfter` in the form `2050-12-31T23:59:59`, or `None` if the input is
+/// malformed.
 pub(super) fn validity(certificate: &[u8]) -> Option<[String; 2]> {
     let dates = &mut expect(&mut behind_issuer(certificate)?, SEQUENCE)?;
     Some([time(dates)?, time(dates)?])
 }
 
-/// The first common name of its subject.
+/// Returns the first common name of the certificate's subject.
 pub(super) fn common_name(certificate: &[u8]) -> Option<&[u8]> {
     let rest = &mut behind_issuer(certificate)?;
     next(rest)?;
@@ -71,7 +72,7 @@ fn expect<'a>(bytes: &mut &'a [u8], expected: u8) -> Option<&'a [u8]> {
     next(bytes).filter(|(tag, _)| *tag == expected).map(|(_, content)| content)
 }
 
-/// Takes the next element off.
+/// Consumes the next DER element and returns its tag and content.
 fn next<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let [tag, first, rest @ ..] = *bytes else { return None };
     let (len, rest) = match *first {

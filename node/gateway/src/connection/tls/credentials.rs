@@ -1,5 +1,5 @@
-//! What a node proves itself with, and what it trusts: `tls-*` directives and the files that they name,
-//! made into what rustls works with.
+//! Loads the certificate, private key and CA files that the `tls-*` directives name, and builds the
+//! rustls configuration.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -26,19 +26,18 @@ const KEY: &str = "tls-key-file";
 const AUTHORITIES: &str = "tls-ca-cert-file";
 const AUTHORITY_DIR: &str = "tls-ca-cert-dir";
 
-/// Why clients cannot be served by TLS.
+/// An invalid TLS configuration for client connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsError {
-    /// The directive that is to blame.
+    /// The offending directive.
     pub directive: &'static str,
-    /// The file, if it names one.
+    /// The offending file; empty if the error concerns no file.
     pub path: PathBuf,
-    /// What is wrong with it.
     pub problem: String,
 }
 
 impl TlsError {
-    /// Where the directive is named already.
+    /// Formats the error without the directive's name.
     pub(crate) fn reason(&self) -> String {
         match self.path.to_str() {
             Some("") => self.problem.clone(),
@@ -80,13 +79,13 @@ impl File {
             CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<Vec<_>, _>>();
         let certificates = certificates.map_err(|error| self.wrong(error.to_string()))?;
         if certificates.is_empty() {
-            return Err(self.wrong("there is no certificate in it (PEM)"));
+            return Err(self.wrong("the file contains no PEM certificate"));
         }
         Ok(certificates)
     }
 }
 
-/// All files that matter, as they are now.
+/// The current contents of all configured TLS files.
 pub(super) struct Credentials {
     certificate: File,
     key: File,
@@ -94,11 +93,10 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// Reads them.
     pub(super) fn read(config: &Config, disk: &dyn Disk) -> Result<Self, TlsError> {
         let needed = |directive, path: Option<&Path>| match path {
             Some(path) => File::read(disk, directive, path),
-            None => Err(missing(directive, "it is needed to serve clients by TLS")),
+            None => Err(missing(directive, "required when tls-port is set")),
         };
         let certificate = needed(CERTIFICATE, config.tls_cert_file())?;
         let key = needed(KEY, config.tls_key_file())?;
@@ -111,15 +109,15 @@ impl Credentials {
                 authorities.extend(files_in(disk, dir)?);
             }
             if authorities.is_empty() {
-                let problem = "it or tls-ca-cert-dir is needed to check the certificates of clients; \
-                               tls-auth-clients no asks for none";
+                let problem = "this or tls-ca-cert-dir is required to verify client certificates; set \
+                 tls-auth-clients no to request none";
                 return Err(missing(AUTHORITIES, problem));
             }
         }
         Ok(Credentials { certificate, key, authorities })
     }
 
-    /// Tells other content.
+    /// Returns a hash of all file contents, for detecting changes.
     pub(super) fn fingerprint(&self) -> [u8; 32] {
         let mut digest = Sha256::new();
         for file in [&self.certificate, &self.key].into_iter().chain(&self.authorities) {
@@ -129,14 +127,14 @@ impl Credentials {
         digest.finalize().into()
     }
 
-    /// When the node's own certificate expires, in milliseconds since the Unix epoch.
+    /// Returns the server certificate's expiration time, in milliseconds since the Unix epoch.
     pub(super) fn end_ms(&self) -> Option<u64> {
         let certificates = self.certificate.certificates().ok()?;
         let [_, end] = validity(certificates.first()?)?;
         utc::parse(&end)
     }
 
-    /// What is wrong with the dates of the node's own certificate, if anything is.
+    /// Returns an error if the server certificate is expired or not yet valid at `now_ms`.
     pub(super) fn untimely(&self, now_ms: u64) -> Option<TlsError> {
         let certificates = self.certificate.certificates().ok()?;
         let [begin, end] = validity(certificates.first()?)?;
@@ -146,12 +144,12 @@ impl Credentials {
                 self.certificate.wrong(format!("the certificate is not valid before {begin}Z")),
             );
         }
-        // The last second belongs to it.
+        // `notAfter` is inclusive.
         let is_over = now.get(..end.len()).is_some_and(|now| now > &*end);
         is_over.then(|| self.certificate.wrong(format!("the certificate expired at {end}Z")))
     }
 
-    /// Makes them into what connections are served with.
+    /// Builds the rustls server configuration.
     pub(super) fn server_config(&self, config: &Config) -> Result<ServerConfig, TlsError> {
         let provider = Arc::new(provider(config));
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -188,11 +186,11 @@ impl Credentials {
     fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let text = String::from_utf8_lossy(&self.key.bytes);
         if text.contains("ENCRYPTED") {
-            let problem = "the key has a pass phrase, which is not supported: write it without, by openssl pkey";
+            let problem = "passphrase-protected keys are not supported: decrypt the key with openssl pkey";
             return Err(self.key.wrong(problem));
         }
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes);
-        key.map_err(|_| self.key.wrong("there is no private key in it (PEM)"))
+        key.map_err(|_| self.key.wrong("the file contains no PEM private key"))
     }
 
     fn verifier(
@@ -208,12 +206,12 @@ impl Credentials {
         Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider))
     }
 
-    /// Says which of the two files is to blame.
+    /// Attributes a rustls error to the certificate file or the key file.
     fn unfit(&self, error: &Error) -> TlsError {
         match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 let certificate = self.certificate.path.display();
-                self.key.wrong(format!("it is not the key of the certificate in {certificate}"))
+                self.key.wrong(format!("the key does not match the certificate in {certificate}"))
             }
             Error::InvalidCertificate(_) => self.certificate.wrong(error.to_string()),
             _ => self.key.wrong(error.to_string()),
@@ -221,7 +219,7 @@ impl Credentials {
     }
 }
 
-/// The files of a directory. Whatever is no certificate there is somebody else's.
+/// Reads the certificate files in `dir`, ignoring all other files.
 fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<File>, TlsError> {
     let refused = |problem| TlsError { directive: AUTHORITY_DIR, path: dir.to_owned(), problem };
     let names = disk.list(dir).map_err(|error| refused(error.to_string()))?;
@@ -229,7 +227,7 @@ fn files_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<File>, TlsError> {
         names.iter().filter_map(|name| File::read(disk, AUTHORITY_DIR, &dir.join(name)).ok());
     let files: Vec<_> = files.filter(|file| file.certificates().is_ok()).collect();
     if files.is_empty() {
-        return Err(refused("there is no certificate in it (PEM)".to_owned()));
+        return Err(refused("the directory contains no PEM certificate".to_owned()));
     }
     Ok(files)
 }
@@ -238,8 +236,8 @@ fn missing(directive: &'static str, problem: &str) -> TlsError {
     TlsError { directive, path: PathBuf::new(), problem: problem.to_owned() }
 }
 
-/// The ciphers that may be used, the preferred ones first.
-#[expect(deprecated, reason = "what resists quantum computers needs much more C")]
+/// Returns a provider with the allowed cipher suites, in order of preference.
+#[expect(deprecated, reason = "the post-quantum provider needs much more C code")]
 fn provider(config: &Config) -> CryptoProvider {
     let mut provider = ring::default_provider();
     if let Some(names) = config.tls_ciphersuites() {
@@ -253,7 +251,7 @@ fn provider(config: &Config) -> CryptoProvider {
     provider
 }
 
-/// What rustls calls a cipher suite of TLS 1.3.
+/// Converts a standard TLS 1.3 cipher suite name to rustls's.
 fn name_here(name: &str) -> String {
     name.replacen("TLS_", "TLS13_", 1)
 }

@@ -1,15 +1,15 @@
-//! Agreeing on keys with a client that has just connected.
+//! TLS handshakes for new client connections.
 //!
-//! That takes a tenth of a millisecond of arithmetic, or a whole one with an RSA key, so that a crowd of
-//! clients which all come back at once would keep a node busy for seconds. So it is done on a thread of its
-//! own, one message after the other, and the node's thread only passes the messages on. Whoever does
-//! not finish in time is let go.
+//! A handshake needs about 0.1 ms of CPU time, or 1 ms with an RSA key, so a reconnect storm would
+//! block the node for seconds. The cryptography therefore runs on a dedicated thread, one message
+//! at a time, and the node thread only relays the messages. A client that does not finish in time
+//! is disconnected.
 //!
-//! When more clients come than can be served in that time, those who have begun come first, and then the
-//! newest. So the thread never works for clients that will have given up before they are done; in the order
-//! of arrival it would soon do nothing else.
+//! Under overload, handshakes in progress have priority, followed by the newest connections. The
+//! thread thus avoids working for clients that will time out before they finish; in FIFO order it
+//! would soon do nothing else.
 //!
-//! Under simulation, which has no threads, it is done in place.
+//! The simulation has no threads and runs handshakes inline.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -25,17 +25,17 @@ use tokio::time::timeout;
 
 use super::stream::{Encrypted, poll_send};
 
-/// How long a client may take.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Received at once. What comes behind the last message of a handshake is then little enough to be kept.
+/// Size of one read. It is small so that rustls can buffer any data that follows the last handshake
+/// message.
 const PIECE_BYTES: usize = 4096;
 
-/// Where the arithmetic is done.
+/// Runs handshakes, on the handshake thread if there is one.
 pub(super) struct Handshakes {
     queue: Option<Arc<Queue>>,
 }
 
-/// Messages that wait for the thread.
+/// The work queue of the handshake thread.
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Waiting>,
@@ -49,9 +49,9 @@ struct Waiting {
     is_over: bool,
 }
 
-/// A message of a client, and what it was told so far.
+/// Input from a client, with the connection state that processes it.
 struct Step {
-    /// The client has said nothing before.
+    /// This is the client's first input.
     is_first: bool,
     tls: Box<ServerConnection>,
     message: Vec<u8>,
@@ -61,9 +61,9 @@ struct Step {
 type Stepped = (Box<ServerConnection>, Result<(), rustls::Error>);
 
 impl Handshakes {
-    /// Starts the thread, unless there are to be none or the operating system has none left. It ends when
-    /// this is dropped.
-    #[expect(clippy::disallowed_methods, reason = "this thread's home")]
+    /// Starts the handshake thread, which ends when this value is dropped. Handshakes run inline if
+    /// offloading is disabled or the thread cannot be created.
+    #[expect(clippy::disallowed_methods, reason = "this is the one place that starts the handshake thread")]
     pub(super) fn start(offload: Offload) -> Self {
         if offload == Offload::Inline {
             return Handshakes { queue: None };
@@ -73,7 +73,7 @@ impl Handshakes {
         let thread = std::thread::Builder::new().name("quoris-handshakes".to_owned());
         let started = thread.spawn(move || {
             while let Some(mut step) = steps.next() {
-                // Whoever has given up waiting is not there any more.
+                // Skip handshakes that have timed out or been aborted.
                 if !step.done.is_closed() {
                     let result = take_in(&mut step.tls, &step.message);
                     let _ = step.done.send((step.tls, result));
@@ -83,10 +83,10 @@ impl Handshakes {
         Handshakes { queue: started.is_ok().then_some(queue) }
     }
 
-    /// Agrees on keys with a client.
+    /// Performs the server side of a handshake.
     ///
     /// # Errors
-    /// Why that was not possible.
+    /// Fails on an I/O error, a TLS error or a timeout.
     pub(super) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
@@ -119,7 +119,7 @@ impl Handshakes {
             let result;
             (tls, result) = self.step(tls, message, std::mem::take(&mut is_first)).await?;
             if let Err(error) = result {
-                // Whether it hears why or not, the client is gone afterwards.
+                // Best effort: send the TLS alert before closing.
                 let _ = poll_fn(|cx| poll_send(&mut stream, &mut tls, cx)).await;
                 return Err(io::Error::other(error));
             }
@@ -138,7 +138,7 @@ impl Handshakes {
         };
         let (done, stepped) = oneshot::channel();
         queue.push(Step { is_first, tls, message, done });
-        stepped.await.map_err(|_| io::Error::other("the thread for handshakes has ended"))
+        stepped.await.map_err(|_| io::Error::other("the TLS handshake thread has exited"))
     }
 }
 
@@ -162,7 +162,7 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// The next message, once there is one; nothing at the end.
+    /// Blocks until there is a step to process. Returns `None` once the queue is closed.
     fn next(&self) -> Option<Step> {
         let mut waiting = self.waiting.lock().expect("no panic while held");
         while !waiting.is_over {

@@ -1,11 +1,11 @@
-//! Clients that come by TLS.
+//! TLS for client connections.
 //!
-//! What differs from others is the stream that their bytes come from ([`stream`]), and how they get that far
-//! ([`handshake`]). What the node proves itself with is read from files ([`credentials`]), and read again
-//! when these change: whoever is connected stays, and whoever comes next is shown the new certificate.
+//! [`handshake`] establishes a connection and [`stream`] wraps it; the rest of the gateway treats
+//! it like any other. [`credentials`] loads the certificate and key, and they are reloaded when the
+//! files change. Existing connections are unaffected, and new ones get the new certificate.
 //!
-//! Invariant: files that cannot be used change nothing. What was in force stays in force, and the log says
-//! in one line which file is to blame.
+//! Invariant: invalid files change nothing. The active configuration stays in effect, and one log
+//! line names the offending file.
 
 mod certificate;
 mod credentials;
@@ -30,13 +30,13 @@ pub use self::credentials::TlsError;
 use self::handshake::Handshakes;
 use self::stream::Encrypted;
 
-/// What a node needs to serve clients by TLS.
+/// The node's TLS state for client connections.
 pub struct Tls {
     disk: Arc<dyn Disk>,
     clock: Rc<dyn Clock>,
     offload: Offload,
     in_force: RefCell<Option<InForce>>,
-    /// What the files were like when they were last looked at, if that is not in force.
+    /// The state of the files at the last check, if it differs from the active configuration.
     seen: Cell<Option<Seen>>,
 }
 
@@ -47,22 +47,22 @@ struct InForce {
     end_ms: Option<u64>,
 }
 
-/// Files that are not in force.
+/// Changed files that have not been activated, identified by their fingerprint.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Seen {
-    /// They changed a moment ago, and perhaps not all of them yet.
+    /// Seen at one check so far. Not all files may have been replaced yet.
     Once([u8; 32]),
-    /// They cannot be used, and the log says so.
+    /// Invalid; the error has been logged.
     Refused([u8; 32]),
-    /// The same for files that cannot even be read.
+    /// Unreadable; the error has been logged.
     Unreadable,
 }
 
 impl Tls {
-    /// Reads the files, if clients are to be served by TLS.
+    /// Loads the certificate files if `tls-port` is set.
     ///
     /// # Errors
-    /// The file or directive that is to blame.
+    /// Fails with the offending file or directive.
     pub fn start<T: Transport>(config: &Config, world: &World<T>) -> Result<Self, TlsError> {
         let tls = Tls {
             disk: Arc::clone(&world.disk),
@@ -74,18 +74,18 @@ impl Tls {
         if config.tls_port() != 0 {
             let credentials = Credentials::read(config, &*tls.disk)?;
             if let Some(problem) = credentials.untimely(tls.clock.unix_ms()) {
-                // Clients decide about that. Those who come without TLS, or do not mind, are served.
-                tracing::error!("{problem}");
+                // Start anyway: plain connections and clients that skip verification still work.
+                tracing::error!(error = %problem, "the TLS certificate is not currently valid");
             }
             tls.put_in_force(config, &credentials)?;
         }
         Ok(tls)
     }
 
-    /// Takes over what has been configured. Without a port for TLS, nothing is read.
+    /// Applies the current `tls-*` directives. Reads no files if `tls-port` is 0.
     ///
     /// # Errors
-    /// The file or directive that is to blame; nothing has changed then.
+    /// Fails with the offending file or directive, leaving the active configuration unchanged.
     pub(crate) fn configure(&self, config: &Config) -> Result<(), TlsError> {
         if config.tls_port() == 0 {
             self.in_force.take();
@@ -95,7 +95,8 @@ impl Tls {
         self.replace(config, &credentials)
     }
 
-    /// Looks whether the files have changed, and takes over what they say now.
+    /// Reloads the files once they have changed and then stayed the same for two consecutive
+    /// checks.
     pub(crate) fn renew(&self, config: &Config) {
         let Some(in_force) = self.in_force.borrow().as_ref().map(|in_force| in_force.fingerprint)
         else {
@@ -105,7 +106,7 @@ impl Tls {
             Ok(credentials) => credentials,
             Err(problem) => {
                 if self.seen.replace(Some(Seen::Unreadable)) != Some(Seen::Unreadable) {
-                    tracing::error!("{problem}; what was read before stays in force");
+                    tracing::error!(error = %problem, "failed to reload TLS files; keeping the previous ones");
                 }
                 return;
             }
@@ -115,10 +116,10 @@ impl Tls {
             self.seen.set(None);
         } else if self.seen.get() == Some(Seen::Once(fingerprint)) {
             if let Err(problem) = self.replace(config, &credentials) {
-                tracing::error!("{problem}; what was read before stays in force");
+                tracing::error!(error = %problem, "failed to reload TLS files; keeping the previous ones");
                 self.seen.set(Some(Seen::Refused(fingerprint)));
             } else {
-                tracing::info!("clients are shown the certificate that is in the file now");
+                tracing::info!("reloaded the TLS certificate");
             }
         } else if self.seen.get() != Some(Seen::Refused(fingerprint)) {
             self.seen.set(Some(Seen::Once(fingerprint)));
@@ -144,13 +145,14 @@ impl Tls {
         Ok(())
     }
 
-    /// When the certificate expires that clients are shown, in milliseconds since the Unix epoch.
+    /// Returns the active certificate's expiration time, in milliseconds since the Unix epoch.
     pub(crate) fn certificate_end_ms(&self) -> Option<u64> {
         self.in_force.borrow().as_ref()?.end_ms
     }
 
-    /// Agrees on keys with a client, and tells the name in its certificate; nothing if that is not possible.
-    /// `on_input` is called with the total number of bytes received so far.
+    /// Performs the handshake and returns the client certificate's common name, if any, and the
+    /// stream. Returns `None` on failure. `on_input` is called with the total number of bytes
+    /// received so far.
     pub(super) async fn admit<S>(
         &self,
         stream: S,
@@ -168,6 +170,6 @@ impl Tls {
         let (server, handshakes) = parts?;
         let shaken: io::Result<_> = handshakes.shake(stream, server, on_input).await;
         let shaken = shaken.map(|stream| (stream.client_name(), stream));
-        shaken.inspect_err(|error| tracing::debug!("a client at {peer} fails by TLS: {error}")).ok()
+        shaken.inspect_err(|error| tracing::debug!(%peer, %error, "TLS handshake failed")).ok()
     }
 }

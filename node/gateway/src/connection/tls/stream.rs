@@ -1,16 +1,17 @@
-//! A connection that is encrypted, once both ends have agreed on keys.
+//! An established TLS connection.
 //!
-//! It keeps to the rules of the data path: one `recv` and one `send` per readiness, and no buffer of its
-//! own while nothing is under way. What arrives is received into the buffer that all connections use,
-//! behind some room for what it decrypts to:
+//! It follows the rules of the data path: one `recv` and one `send` per readiness event, and no
+//! buffer of its own while idle. Ciphertext is read into the shared read buffer at an offset of one
+//! record, and decrypted to the start of that buffer:
 //!
 //! ```text
-//! the node's buffer   | room for a record |  what has arrived, encrypted          |
-//!                     | decrypted ────────────►   ▲ never overtakes what is to be decrypted
+//! shared read buffer  | room for a record |  received ciphertext                  |
+//!                     | plaintext ────────────►   ▲ never overtakes the unread ciphertext
 //! ```
 //!
-//! What is to be sent is encrypted into records that lie here until the socket has taken them; only then
-//! is more accepted. So a client that does not read costs no more than one such load beside its output.
+//! Output is encrypted into records that stay here until the socket has accepted them, and only
+//! then is more output accepted. A client that does not read therefore costs at most one such set
+//! of records in addition to its output buffer.
 
 use std::cell::Cell;
 use std::io::{self, IoSlice, Read as _, Write as _};
@@ -23,23 +24,23 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::certificate::common_name;
 
-/// A whole record. One of which only the beginning has arrived is kept until the rest is there, and may
-/// come out in front of what arrives with that.
+/// Space for one whole record. rustls buffers a partial record, and its plaintext may come out
+/// ahead of the ciphertext that arrives with its remainder.
 const RECORD_BYTES: usize = 20 << 10;
 
-/// An encrypted stream of bytes.
+/// A TLS stream over `S`.
 pub(in crate::connection) struct Encrypted<S> {
     stream: S,
     tls: Box<ServerConnection>,
-    /// Something arrived together with the end of the handshake.
+    /// Application data may have arrived together with the end of the handshake.
     has_more: bool,
-    /// The peer has said its last word.
+    /// The peer has closed its side of the connection.
     is_over: bool,
     received: Rc<Cell<usize>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
-    /// Both ends have agreed on keys.
+    /// Wraps a connection whose handshake is complete.
     pub(super) fn new(stream: S, tls: Box<ServerConnection>) -> Self {
         Self { stream, tls, has_more: true, is_over: false, received: Rc::default() }
     }
@@ -50,12 +51,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         Rc::clone(&self.received)
     }
 
-    /// Whom the client's certificate is for, if it has shown one. The handshake has checked it.
+    /// Returns the common name of the client's certificate, which the handshake has verified.
     pub(super) fn client_name(&self) -> Option<Vec<u8>> {
         common_name(self.tls.peer_certificates()?.first()?).map(<[u8]>::to_vec)
     }
 
-    /// Decrypts what has arrived at `at..end` of `room` to its beginning, and says how much that is.
+    /// Decrypts `room[at..end]` to the start of `room` and returns the plaintext length.
     fn decrypt(&mut self, room: &mut [u8], mut at: usize, end: usize) -> io::Result<usize> {
         let mut count = 0;
         while at < end && !self.is_over {
@@ -80,7 +81,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let room = buffer.initialize_unfilled();
-        assert!(room.len() > RECORD_BYTES, "connections are read into the node's buffer");
+        assert!(room.len() > RECORD_BYTES, "reads use the shared read buffer");
         let mut count = 0;
         if std::mem::take(&mut this.has_more) {
             let state = this.tls.process_new_packets().map_err(io::Error::other)?;
@@ -96,8 +97,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Encrypted<S> {
             this.is_over = end == RECORD_BYTES;
             let decrypted = this.decrypt(room, RECORD_BYTES, end);
             if this.tls.wants_write() {
-                // An answer to new keys, or why the peer is not understood. What is left of it goes in
-                // front of the next reply.
+                // Send a key update response or an alert. Any remainder precedes the next reply.
                 let _ = poll_send(&mut this.stream, &mut this.tls, cx)?;
             }
             count = decrypted?;
@@ -116,7 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Encrypted<S> {
         let this = self.get_mut();
         ready!(poll_send(&mut this.stream, &mut this.tls, cx))?;
         let count = this.tls.writer().write(bytes)?;
-        // What the socket does not take at once is for `poll_flush` to send.
+        // `poll_flush` sends whatever the socket does not accept now.
         let _ = poll_send(&mut this.stream, &mut this.tls, cx)?;
         Poll::Ready(Ok(count))
     }
@@ -128,14 +128,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Encrypted<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // Said once, however often this is polled.
+        // rustls sends the alert only once, however often this is polled.
         this.tls.send_close_notify();
         ready!(poll_send(&mut this.stream, &mut this.tls, cx))?;
         Pin::new(&mut this.stream).poll_shutdown(cx)
     }
 }
 
-/// Sends the records that are ready.
+/// Writes the pending TLS records to the socket.
 pub(super) fn poll_send<S: AsyncWrite + Unpin>(
     stream: &mut S,
     tls: &mut ServerConnection,
@@ -152,7 +152,7 @@ pub(super) fn poll_send<S: AsyncWrite + Unpin>(
     Poll::Ready(Ok(()))
 }
 
-/// A stream as rustls wants it: one that may refuse.
+/// Adapts an async stream to the non-blocking [`io::Write`] that rustls expects.
 struct Sending<'a, 'b, S> {
     stream: &'a mut S,
     cx: &'a mut Context<'b>,

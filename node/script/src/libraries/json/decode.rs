@@ -1,4 +1,4 @@
-//! JSON as values.
+//! `cjson.decode`: parses JSON into Lua values.
 
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -26,7 +26,7 @@ pub(super) fn decode(lua: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     Ok(one(value))
 }
 
-/// What stands at one place of the text.
+/// A token and its byte offset in the input.
 struct Token {
     kind: Kind,
     at: usize,
@@ -68,7 +68,7 @@ impl Token {
     }
 }
 
-/// A table that is being filled.
+/// An unfinished array with its next index, or an unfinished object with its current key.
 enum Open {
     Array(Table, usize),
     Object(Table, Vec<u8>),
@@ -82,8 +82,8 @@ struct Decoder<'d> {
 }
 
 impl Decoder<'_> {
-    /// The value that begins with `token`. What is open is kept in a vector, so that nesting costs
-    /// no stack.
+    /// Parses the value that starts with `token`. Open containers are kept in a vector, so that
+    /// nesting does not use the call stack.
     fn document(&mut self, mut token: Token) -> Answer<Value> {
         let mut open: Vec<Open> = Vec::new();
         loop {
@@ -114,7 +114,7 @@ impl Decoder<'_> {
                 }
                 _ => return Err(token.instead_of("value")),
             };
-            // The value is complete, and may complete what it is in.
+            // The value is complete. Add it to its container, which may then be complete too.
             loop {
                 let Some(innermost) = open.pop() else { return Ok(value) };
                 token = self.next();
@@ -160,7 +160,7 @@ impl Decoder<'_> {
         Ok(self.lua.create_table()?)
     }
 
-    /// The key that `token` is, and the colon behind it.
+    /// Parses `token` as an object key and consumes the colon after it.
     fn key(&mut self, token: Token) -> Answer<Vec<u8>> {
         let Kind::String(key) = token.kind else {
             return Err(token.instead_of("object key string"));
@@ -169,7 +169,7 @@ impl Decoder<'_> {
         if matches!(colon.kind, Kind::Colon) { Ok(key) } else { Err(colon.instead_of("colon")) }
     }
 
-    /// The byte at a place; what is behind the end is a zero, which ends the text like one in it.
+    /// Returns the byte at offset `at`, or NUL past the end. A NUL in the input also ends it.
     fn byte(&self, at: usize) -> u8 {
         self.bytes.get(at).copied().unwrap_or(0)
     }
@@ -199,7 +199,7 @@ impl Decoder<'_> {
         Token { kind: single, at: start }
     }
 
-    /// A number, `true`, `false` or `null`.
+    /// Reads a number, `true`, `false` or `null`.
     fn word(&mut self) -> Kind {
         let rest = &self.bytes[self.at..];
         let invalid_allowed = self.settings.decode_invalid.get();
@@ -237,7 +237,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// A string in quotes; where it is wrong, the decoder stands at the mistake.
+    /// Reads a quoted string. On an error, `self.at` is the offset of the error.
     fn string(&mut self) -> Result<Vec<u8>, &'static str> {
         let mut out = Vec::new();
         self.at += 1;
@@ -276,8 +276,8 @@ impl Decoder<'_> {
         Ok(out)
     }
 
-    /// The character of a `\u` escape and the length of the escape; two for characters beyond the
-    /// basic plane.
+    /// Decodes a `\u` escape, or a surrogate pair of two. Returns the character and the number of
+    /// bytes that it occupies.
     fn unicode(&self) -> Option<(char, usize)> {
         let high = self.hex(self.at + 2)?;
         if !(0xd800..0xe000).contains(&high) {
@@ -302,8 +302,8 @@ impl Decoder<'_> {
     }
 }
 
-/// Whether a number is one that JSON has not: signed plus, in hexadecimal, with leading zeros,
-/// infinite, or none at all.
+/// Returns whether `rest` starts with a number that JSON does not allow: one with a plus sign or
+/// leading zeros, a hexadecimal number, infinity or NaN.
 fn is_invalid_number(rest: &[u8]) -> bool {
     if rest[0] == b'+' {
         return true;
@@ -319,7 +319,8 @@ fn is_word(rest: &[u8], word: &[u8]) -> bool {
     rest.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
 }
 
-/// The number at the start of `rest` as C's `strtod` reads it, and its length.
+/// Parses the number at the start of `rest` as C's `strtod` does. Returns it with its length in
+/// bytes.
 fn leading_number(rest: &[u8]) -> Option<(f64, usize)> {
     let signed = usize::from(matches!(rest.first(), Some(b'-' | b'+')));
     let sign = if rest[0] == b'-' { -1.0 } else { 1.0 };
@@ -363,6 +364,6 @@ fn leading_number(rest: &[u8]) -> Option<(f64, usize)> {
         }
     }
     let text = core::str::from_utf8(&body[..len]).expect("digits are ASCII");
-    let value: f64 = text.parse().expect("what was collected is a number");
+    let value: f64 = text.parse().expect("the scanned text is a valid number");
     Some((sign * value, signed + len))
 }

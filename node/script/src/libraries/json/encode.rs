@@ -1,4 +1,4 @@
-//! Values as JSON.
+//! `cjson.encode`: serializes Lua values as JSON.
 
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -31,12 +31,12 @@ fn refused(what: &str, why: &str) -> String {
 
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: i64) -> Answer<()> {
-        // A table that stands in many places is written as often.
+        // Charge every value, because a table that is referenced many times is encoded each time.
         self.meter.step()?;
         match value {
             Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(_) | Value::Number(_) => {
-                self.number(as_number(value).expect("it is one"))?;
+                self.number(as_number(value).expect("the value is a number"))?;
             }
             Value::Boolean(true) => self.out.append(b"true")?,
             Value::Boolean(false) => self.out.append(b"false")?,
@@ -113,7 +113,7 @@ impl Encoder<'_> {
         }
     }
 
-    /// How long an array a table is; none if it is an object.
+    /// Returns the table's length as an array, or `None` if it must be encoded as an object.
     fn array_len(&self, table: &Table) -> Answer<Option<i64>> {
         let (mut largest, mut items) = (0.0_f64, 0);
         for pair in table.pairs::<Value, Value>() {
@@ -146,7 +146,7 @@ impl Encoder<'_> {
                 Value::String(text) => self.string(&text.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
                     self.out.append(b"\"")?;
-                    self.number(as_number(&key).expect("it is one"))?;
+                    self.number(as_number(&key).expect("the key is a number"))?;
                     self.out.append(b"\"")?;
                 }
                 other => {

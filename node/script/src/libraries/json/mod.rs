@@ -1,4 +1,4 @@
-//! `cjson`: JSON.
+//! `cjson`: JSON encoding and decoding.
 //!
 //! Source: <https://kyne.com.au/~mark/software/lua-cjson-manual.html>.
 
@@ -25,10 +25,10 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("encode_sparse_array", encode_sparse_array),
 ];
 
-/// How deep data may be nested, whatever a script sets.
+/// The maximum nesting depth, regardless of the script's settings.
 const DEPTH_MAX: i64 = 1000;
 
-/// What a script can set.
+/// The `cjson` settings that a script can change.
 #[derive(Debug)]
 pub(crate) struct Settings {
     decode_depth: Cell<i64>,
@@ -42,7 +42,7 @@ pub(crate) struct Settings {
     sparse_safe: Cell<i64>,
 }
 
-/// What becomes of numbers that JSON has not.
+/// How NaN and infinity, which JSON cannot represent, are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Invalid {
     Refused,
@@ -67,7 +67,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Forgets what a script has set.
+    /// Restores the defaults.
     pub(crate) fn reset(&self) {
         let Settings {
             decode_depth,
@@ -181,7 +181,7 @@ fn encode_sparse_array(_: &Lua, meter: &Meter, args: &MultiValue) -> Answer {
     ]))
 }
 
-/// A value as the key of an array, if it is one.
+/// Returns `value` if it is a positive integer, and thus a valid array index.
 fn as_index(value: &Value) -> Option<f64> {
     as_number(value).filter(|number| *number >= 1.0 && libm::floor(*number) == *number)
 }

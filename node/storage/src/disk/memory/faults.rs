@@ -1,10 +1,10 @@
-//! What is wrong with the device while it goes on working.
+//! Fault injection for the in-memory disk.
 
 use std::io;
 
 use super::Fault;
 
-/// The errors that are to be returned, and how many were.
+/// The pending injected errors, and a count of those returned.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
     pub writes: Countdown,
@@ -13,12 +13,12 @@ pub(super) struct Faults {
     pub names: Countdown,
     /// Files cannot grow, and none can be created.
     pub is_full: bool,
-    /// Writes have to reckon with waiting.
+    /// Files report that writes may block.
     pub is_slow: bool,
     pub returned: u64,
 }
 
-/// A fault that happens so many times more.
+/// A fault and the number of times that it will still occur.
 #[derive(Debug, Default)]
 pub(super) struct Countdown(Option<(Fault, u32)>);
 
@@ -39,7 +39,7 @@ impl Faults {
         *self = Faults { returned: self.returned, ..Faults::default() };
     }
 
-    /// A write that ends `beyond` bytes behind the end of its file.
+    /// Returns the error, if any, for a write that extends its file by `beyond` bytes.
     pub fn write(&mut self, beyond: u64) -> Option<io::Error> {
         let full = (self.is_full && beyond > 0).then_some(Fault::NoSpace);
         let fault = self.writes.next().or(full);
@@ -51,7 +51,7 @@ impl Faults {
         self.returning(fault)
     }
 
-    /// A change of names, which needs room if it makes a new one.
+    /// Returns the error, if any, for a directory operation. `is_new` means that it needs space.
     pub fn name(&mut self, is_new: bool) -> io::Result<()> {
         let full = (self.is_full && is_new).then_some(Fault::NoSpace);
         let fault = self.names.next().or(full);

@@ -1,4 +1,4 @@
-//! What [`MemoryDisk`](super::MemoryDisk) remembers, and how it forgets.
+//! The state of a [`MemoryDisk`](super::MemoryDisk) and its crash model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,7 +23,7 @@ pub(super) struct State {
     inode_next: u64,
 }
 
-/// A directory's names, as seen and as on the platter.
+/// A directory's visible and durable entries.
 #[derive(Debug, Default)]
 struct Directory {
     seen: BTreeMap<String, u64>,
@@ -38,7 +38,7 @@ enum NameChange {
     Rename(String, String),
 }
 
-/// A file's bytes, as seen and as on the platter.
+/// A file's visible and durable contents.
 #[derive(Debug, Default)]
 pub(super) struct Inode {
     seen: Vec<u8>,
@@ -140,7 +140,7 @@ impl State {
         Ok(())
     }
 
-    /// Directories come and go durably, as [`State::create_dir_all`] has it.
+    /// Removing a directory is durable immediately, like [`State::create_dir_all`].
     pub fn remove_dir(&mut self, dir: &Path) -> io::Result<()> {
         self.spend_change()?;
         if !self.list(dir)?.is_empty() {
@@ -212,7 +212,7 @@ impl State {
         Ok(())
     }
 
-    /// Whoever had it mounted is gone. What was written stays.
+    /// Invalidates all handles and keeps all written data.
     pub fn unmount(&mut self) {
         self.generation += 1;
         self.locks.clear();
@@ -293,7 +293,7 @@ impl Inode {
             bytes.truncate(dice.below(bytes.len() as u64 + 1) as usize);
             let torn = dice.below(8);
             if torn == 0 {
-                // What was there before is written over as a whole or not at all.
+                // Existing bytes are overwritten atomically, so only new ones are scrambled.
                 let fresh = self.durable.len().saturating_sub(offset as usize).min(bytes.len());
                 dice.scramble_end(&mut bytes[fresh..]);
             }
@@ -312,8 +312,8 @@ impl Inode {
 }
 
 impl ByteChange {
-    /// Whether it only overwrites what is there, in a file of `len` bytes. Nothing makes such pages
-    /// reach the platter in the order in which they were written.
+    /// Whether this only overwrites existing bytes of a file of `len` bytes. Such pages may reach
+    /// the disk in any order.
     fn ends_within(&self, len: u64) -> bool {
         match self {
             ByteChange::Write(offset, bytes) => offset + bytes.len() as u64 <= len,
@@ -356,14 +356,14 @@ impl Dice {
         self.roll() % bound
     }
 
-    /// The sector that was being written when the power went holds anything.
+    /// Fills the sector that was being written at the power failure with random bytes.
     fn scramble_end(&mut self, bytes: &mut [u8]) {
         let sector = bytes.len().saturating_sub(SECTOR_BYTES);
         bytes[sector..].iter_mut().for_each(|byte| *byte = self.roll() as u8);
     }
 
-    /// How much of a queue survives: often nothing or all of it, because those
-    /// are the cases that programs get wrong.
+    /// Chooses how much of a queue survives, with a bias towards the edge cases of nothing and
+    /// everything.
     fn prefix(&mut self, len: usize) -> usize {
         match self.below(4) {
             0 => 0,

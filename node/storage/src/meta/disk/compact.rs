@@ -1,15 +1,14 @@
-//! Writes the live pairs to a new file when most of the old one is dead.
+//! Compacts the metadata file by writing the live pairs to a new one.
 //!
-//! 1. The pairs are copied. From then on changes go to the old file, as ever,
-//!    and are noted for the new one.
-//! 2. The new file is written under a temporary name and synced, then what was
-//!    noted meanwhile, until nothing is left.
-//! 3. It is renamed over the old one. Whichever of the two a crash leaves has
-//!    everything that was ever reported as durable: until the directory is
-//!    synced, nothing more is.
+//! 1. The pairs are copied. Later changes are still appended to the old file, and are also queued
+//!    for the new one.
+//! 2. The new file is written under a temporary name and synced. The queued changes are then
+//!    appended and synced until the queue is empty.
+//! 3. The new file is renamed over the old one. Either file holds everything that has been reported
+//!    as durable, because no flush completes until the directory is synced.
 //!
-//! Changes and reads wait for a copy in memory and a rename only; a flush also
-//! for the sync of the directory.
+//! Reads and writes are blocked only during the in-memory copy and the rename. A flush also waits
+//! for the directory sync.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,22 +19,21 @@ use std::thread::{self, JoinHandle};
 use super::{Compaction, Inner, State, compacted, encode};
 use crate::disk::{OpenMode, parent};
 
-/// Files shorter than this are left alone, bytes.
+/// Files smaller than this are not compacted.
 pub(super) const BYTES_MIN: u64 = 64 * 1024;
-/// How many times longer than a new one a file has to be. Some values are
-/// hundreds of kilobytes and replaced as a whole, so a low factor would have
-/// nearly every change write the file anew.
+/// Minimum ratio of file size to live bytes. Some values are hundreds of kilobytes and are replaced
+/// as a whole, so a low ratio would trigger a compaction on nearly every change.
 const GROWTH: u64 = 4;
 
-/// Whether a new file is worth the trouble.
+/// Whether a compaction should start.
 pub(super) fn is_due(state: &State) -> bool {
     state.missed.is_none()
         && state.len >= state.compact_from
         && state.len >= GROWTH * state.live_bytes
 }
 
-/// Has files written anew, one at a time. Waits for it when dropped: a file
-/// must not be replaced after its directory was given up.
+/// Runs one compaction at a time. Waits for it when dropped, so that the file is not replaced after
+/// the directory has been released.
 pub(super) struct Compactor {
     by: Compaction,
     running: Mutex<Option<JoinHandle<()>>>,
@@ -46,7 +44,7 @@ impl Compactor {
         Compactor { by, running: Mutex::default() }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this thread's home")]
+    #[expect(clippy::disallowed_methods, reason = "the compaction thread is spawned here")]
     pub(super) fn run(&self, inner: &Arc<Inner>) {
         if self.by == Compaction::Inline {
             return rewrite(inner);
@@ -59,7 +57,7 @@ impl Compactor {
         let thread = thread::Builder::new().name("quoris-meta".to_owned());
         match thread.spawn(move || node.in_scope(|| rewrite(&inner))) {
             Ok(thread) => *running = Some(thread),
-            Err(error) => tracing::warn!("start the thread that compacts the metadata: {error}"),
+            Err(error) => tracing::warn!(%error, "failed to start the metadata compaction thread"),
         }
     }
 }
@@ -78,7 +76,7 @@ fn rewrite(inner: &Inner) {
     let Some(pairs) = begin(inner) else { return };
     if let Err(error) = replace(inner, &pairs) {
         let path = inner.path.display();
-        tracing::warn!("{path}: cannot write it anew: {error}; it goes on growing");
+        tracing::warn!(%path, %error, "failed to compact the metadata file");
         let mut state = inner.state();
         state.missed = None;
         state.compact_from = 2 * state.len;
@@ -108,7 +106,7 @@ fn replace(inner: &Inner, pairs: &BTreeMap<Vec<u8>, Vec<u8>>) -> io::Result<()> 
         let mut state = inner.usable()?;
         let missed = mem::take(state.missed.as_mut().expect("one file is written at a time"));
         if missed.is_empty() {
-            // Whether it has happened is unknown if it fails, and so is which file counts.
+            // After a failed rename it is unknown which file is current, so the store fails.
             let renamed = inner.disk.rename(&temporary, &inner.path);
             inner.noting_failure(&mut state, "rename the new file", renamed)?;
             (state.file, state.len) = (Arc::from(file), len);

@@ -1,5 +1,4 @@
-//! A database is taken over whole or not at all, wherever the power is cut or
-//! the process killed.
+//! Conversion of the sled database is atomic at every crash point.
 
 use std::fs;
 
@@ -17,7 +16,7 @@ fn start(disk: &Arc<dyn Disk>, dir: &Path) -> Result<DiskMeta, MetaError> {
     open_meta(disk, &data_dir(disk, dir), Compaction::Inline)
 }
 
-/// What a sled database looks like from outside, on a disk that sled cannot see.
+/// Creates the files of a sled database on a simulated disk, which sled itself cannot open.
 fn lay_out(disk: &Arc<dyn Disk>, dir: &Path) {
     let meta = data_dir(disk, dir).meta();
     disk.create_dir_all(&meta.join("blobs")).unwrap();
@@ -43,7 +42,7 @@ fn wherever_the_power_is_cut_the_next_start_has_everything() {
         let disk = memory.mount();
         let data = data_dir(&disk, dir);
         memory.cut_power_after(cut_after);
-        // A node that got so far votes, and must not forget that.
+        // A vote stored after the conversion must survive.
         let voted = open(&disk, &data, Compaction::Inline, read)
             .and_then(|meta| meta.put_durable(b"vote", b"new"));
         steps += u32::from(voted.is_err());
@@ -70,7 +69,7 @@ fn with_database(pairs: u32) -> (tempfile::TempDir, Arc<dyn Disk>) {
     for number in 0..pairs {
         database.insert(number.to_be_bytes(), vec![number as u8; 500]).unwrap();
     }
-    // So long that sled keeps it in a file of its own.
+    // Large enough that sled stores it in a blob file.
     database.insert(b"topology", vec![1; 1_000_000]).unwrap();
     drop(database);
     (temporary, disk)

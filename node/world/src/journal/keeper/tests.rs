@@ -1,10 +1,9 @@
-//! A journal on a real disk, with the thread that keeps it.
+//! Tests of the event log writer on a real disk.
 
 use std::fs;
 
 use super::*;
 
-/// A clock that stands still.
 struct Noon;
 
 impl Clock for Noon {
@@ -25,7 +24,7 @@ fn found(directive: &str) -> Event {
     Event::config_changed(directive, "yes")
 }
 
-/// The directives of all events that the journal has.
+/// Returns the newest `count` events: the directive of a config change, or else the event's text.
 fn read(keeper: &Keeper, count: usize) -> Vec<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let query = Query { what: What::Events, since_ms: 0, count };
@@ -43,7 +42,7 @@ fn events_outlive_the_process_also_those_from_before_it_was_opened() {
     let dir = tempfile::tempdir().expect("a directory");
     let first = keeper(dir.path());
     first.note(found("a"));
-    assert!(fs::read_dir(dir.path()).expect("it is there").next().is_none(), "it is opened late");
+    assert!(fs::read_dir(dir.path()).expect("it is there").next().is_none(), "nothing is created before open");
     first.open();
     first.note(found("b"));
     assert_eq!(read(&first, 9), ["a", "b"]);
@@ -64,16 +63,16 @@ fn what_there_is_no_room_for_is_counted() {
     keeper.open();
     assert_eq!(read_when_there_is_room(&keeper), ["a", "a"]);
     keeper.note(found("b"));
-    assert_eq!(read(&keeper, 3), ["a", "7 events were not noted", "b"]);
+    assert_eq!(read(&keeper, 3), ["a", "7 events were dropped", "b"]);
 }
 
-/// The queue is full of events, which take a moment each.
+/// Reads once the full queue has drained.
 fn read_when_there_is_room(keeper: &Keeper) -> Vec<String> {
     let nothing = Query { what: What::Events, since_ms: 0, count: 0 };
     loop {
         let (answer, answered) = oneshot::channel();
         if keeper.send(Message::Read(nothing, answer)) {
-            // All before it has been dealt with then.
+            // The reply implies that all earlier messages have been processed.
             answered.blocking_recv().expect("the thread lives");
             return read(keeper, 2);
         }
@@ -88,7 +87,7 @@ fn a_damaged_journal_is_set_aside_and_another_begun() {
         let keeper = keeper(dir.path());
         keeper.open();
         keeper.note(found("a"));
-        assert_eq!(read(&keeper, 9), ["a"], "life {life}");
+        assert_eq!(read(&keeper, 9), ["a"], "run {life}");
         drop(keeper);
         let file = dir.path().join(life.to_string()).join("conf");
         fs::write(file, "no configuration of a database").expect("it can be written");

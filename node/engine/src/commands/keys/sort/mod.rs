@@ -1,9 +1,9 @@
-//! `SORT`: the elements of a list, set or sorted set in order, by their own value or by that of
-//! keys whose names derive from them.
+//! `SORT` and `SORT_RO`: sort a list, set or sorted set by its elements or by external keys.
 //!
-//! The rules are Redis 7.2's, with one exception: a sorted set keeps its encoding, where Redis turns
-//! it into a skip list for good. In a cluster of several shards the derived keys have to be in the
-//! slot of the sorted one, as in Redis 7.4 and Valkey 8; [`check_slots`] is where routing asks.
+//! The semantics are those of Redis 7.2, except that a sorted set keeps its encoding, whereas Redis
+//! permanently converts it to a skip list. In a cluster with several shards, external keys must be
+//! in the same slot as the sorted key, as in Redis 7.4 and Valkey 8. The gateway enforces this with
+//! [`check_slots`].
 
 mod number;
 mod order;
@@ -39,7 +39,7 @@ pub(super) const SORT: Command = Command {
         "sort",
         Group::Generic,
         "1.0.0",
-        "Returns or stores the elements of a list, set or sorted set in order.",
+        "Sorts a list, set or sorted set, and returns or stores the result.",
     )
     .args(&[
         key("key").access(KeyAccess::READ),
@@ -65,7 +65,7 @@ pub(super) const SORT_RO: Command = Command {
         "sort_ro",
         Group::Generic,
         "7.0.0",
-        "Returns the elements of a list, set or sorted set in order.",
+        "Sorts a list, set or sorted set and returns the result.",
     )
     .args(&[key("key").access(KeyAccess::READ), BY, LIMIT, GET, ORDER, ALPHA])
     .keys([Some(SORTED), Some(DERIVED), None])
@@ -87,7 +87,7 @@ const CATEGORIES: Categories =
     Categories::SET.or(Categories::SORTED_SET).or(Categories::LIST).or(Categories::DANGEROUS);
 
 const SORTED: KeySpec = KeySpec::single(1).access(KeyAccess::READ);
-/// What `BY` and `GET` look at: the names derive from the elements.
+/// The keys that `BY` and `GET` read. Their names depend on the elements.
 const DERIVED: KeySpec = KeySpec::unknown().access(KeyAccess::READ);
 const STORED: KeySpec = KeySpec {
     begin: Begin::Option(OptionWords::new("STORE", 2, &[("LIMIT", 2), ("GET", 1), ("BY", 1)])),
@@ -108,11 +108,12 @@ const BY_DENIED: CommandError =
 const GET_DENIED: CommandError =
     CommandError::fixed("ERR GET option of SORT denied due to insufficient ACL permissions.");
 
-/// Refuses patterns that could reach beyond the slot of the sorted key, for clusters of more than
-/// one shard. Any other command passes.
+/// Rejects `SORT` patterns that could name keys outside the sorted key's slot. Used in clusters
+/// with several shards. All other commands pass.
 ///
 /// # Errors
-/// That `BY` or `GET` is denied. A request that the command itself would refuse passes.
+/// Returns Redis's error for the offending `BY` or `GET` option. A malformed request passes, so
+/// that the command reports its own error.
 pub fn check_slots(command: &Command, args: &Args<'_>) -> Result {
     if !matches!(command.spec.name, "sort" | "sort_ro") {
         return Ok(());
@@ -129,8 +130,8 @@ pub fn check_slots(command: &Command, args: &Args<'_>) -> Result {
     Ok(())
 }
 
-/// What a user is told who asks `SORT` for keys that the request does not name, and may not read all
-/// there are; nothing if it does not ask for any.
+/// If the request is a `SORT` that reads keys through patterns, returns the ACL error for a user
+/// who may not read all keys.
 pub fn reads_by_pattern(command: &Command, args: &Args<'_>) -> Option<CommandError> {
     if !matches!(command.spec.name, "sort" | "sort_ro") {
         return None;
@@ -138,7 +139,7 @@ pub fn reads_by_pattern(command: &Command, args: &Args<'_>) -> Option<CommandErr
     let query = Query::parse(args, true).ok()?;
     let by = query.by.filter(|by| by.contains(&b'*')).map(|by| (by.as_ptr(), BY_DENIED));
     let get = query.gets.first().map(|get| (get.as_ptr(), GET_DENIED));
-    // The option that comes first is the one that is complained about.
+    // Report whichever option appears first in the request.
     let first = [by, get].into_iter().flatten().min_by_key(|(at, _)| *at);
     first.map(|(_, error)| error)
 }
@@ -178,7 +179,7 @@ fn sort(cx: &mut WriteCx<'_>, args: Args<'_>, reply: &mut Writer<'_>) -> Result 
     let list = listed(&found, &query, &keys, ListLimits::new(cx.settings()), most)?;
     cx.charge(bytes)?;
     let word = args.from(0).position(|word| core::ptr::eq(word, destination));
-    let (destination, len) = (cx.key(&args, word.expect("a word of the request")), list.len());
+    let (destination, len) = (cx.key(&args, word.expect("the destination is one of the arguments")), list.len());
     if len > 0 {
         cx.put(&destination, Value::List(Box::new(list)), Expiry::Clear);
         cx.changed(&destination, EventClass::List, "sortstore");
@@ -195,10 +196,10 @@ fn check_lookups(found: &Elements, query: &Query<'_>) -> Result {
     if repeated > REPEATED_WORK_MAX { Err(OUT_OF_RANGE) } else { Ok(()) }
 }
 
-/// The approximate bytes of the result.
+/// Returns the approximate size of the result in bytes.
 ///
 /// # Errors
-/// `-OOM` if they exceed `limit`.
+/// Returns `-OOM` if the size exceeds `limit`.
 fn measure(found: &Elements, query: &Query<'_>, keys: &Keys<'_>, limit: usize) -> Result<usize> {
     let (mut meter, patterns) = (Meter::new(limit), query.patterns());
     for element in found.iter() {
@@ -214,8 +215,8 @@ fn measure(found: &Elements, query: &Query<'_>, keys: &Keys<'_>, limit: usize) -
     meter.total()
 }
 
-/// Answers the elements, or for each of them what `GET` asks for. The same value may come up for
-/// every element, so a reply of more than `most` bytes is refused.
+/// Replies with the elements, or with their `GET` values. Every element may map to the same large
+/// value, so a reply above `max_bytes` is rejected.
 fn answer(
     found: &Elements,
     query: &Query<'_>,
@@ -245,7 +246,7 @@ fn answer(
     Ok(())
 }
 
-/// The same as a list; what is missing becomes an empty element.
+/// Builds the result as a list for `STORE`. Missing values become empty strings.
 fn listed(
     found: &Elements,
     query: &Query<'_>,

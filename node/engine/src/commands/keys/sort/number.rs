@@ -1,7 +1,7 @@
-//! Weights as C's `strtod` reads them, which is what Redis lets elements be.
+//! Parses sort weights with the syntax of C's `strtod`, as Redis does.
 
-/// The number that a text is, the whole of it, with hexadecimal digits and infinities; NaN and what a
-/// double cannot hold are none.
+/// Parses the text up to the first NUL as a number. Accepts hexadecimal and infinities. Rejects
+/// NaN, overflow and underflow.
 pub(super) fn parse(text: &[u8]) -> Option<f64> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     let text = core::str::from_utf8(text).ok()?;
@@ -20,8 +20,8 @@ pub(super) fn parse(text: &[u8]) -> Option<f64> {
     Some(if negative { -value } else { value })
 }
 
-/// The same before [`REDIS_8_8`](crate::version::REDIS_8_8): blanks may stand before it, no text at all
-/// is zero, and what a double holds with less than its full precision is no number.
+/// The parser of engine versions before [`REDIS_8_8`](crate::version::REDIS_8_8): leading
+/// whitespace is allowed, an empty string is zero, and subnormal values are rejected.
 pub(super) fn parse_leniently(text: &[u8]) -> Option<f64> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     if text.is_empty() {
@@ -32,7 +32,7 @@ pub(super) fn parse_leniently(text: &[u8]) -> Option<f64> {
     parse(&text[start..]).filter(|value| !value.is_subnormal())
 }
 
-/// A written infinity is one; a number that becomes one, or that vanishes, is out of range.
+/// Accepts a literal infinity, but rejects overflow and underflow.
 fn decimal(digits: &str) -> Option<f64> {
     let value: f64 = digits.parse().ok()?;
     let mantissa = digits.split(['e', 'E']).next().unwrap_or_default();
@@ -43,7 +43,7 @@ fn decimal(digits: &str) -> Option<f64> {
     (!lost && !value.is_nan()).then_some(value)
 }
 
-/// `1f.8p-3`, behind its `0x`.
+/// Parses a hexadecimal float such as `1f.8p-3`, without its `0x` prefix.
 fn hexadecimal(digits: &str) -> Option<f64> {
     let (mantissa, exponent) = match digits.split_once(['p', 'P']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
@@ -67,7 +67,7 @@ fn hexadecimal(digits: &str) -> Option<f64> {
 mod tests {
     use super::parse;
 
-    /// As `redis-server` 8.8 answers `SORT` on a list of this one element.
+    /// Expected values come from `SORT` on a one-element list in `redis-server` 8.8.
     #[test]
     fn numbers_are_read_as_strtod_reads_them() {
         for (text, expected) in [

@@ -1,4 +1,4 @@
-//! Which elements there are, and in which order.
+//! Collects and orders the elements for `SORT`.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -18,18 +18,16 @@ const SORTING_BYTES: usize = 48;
 /// Elements in the order of the reply.
 #[derive(Debug, Default)]
 pub(super) struct Elements {
-    /// Their texts, one behind the other: one allocation serves them all.
+    /// All elements, concatenated to avoid an allocation per element.
     text: Vec<u8>,
     places: Vec<Range<usize>>,
 }
 
 impl Elements {
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Their texts.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.places.iter().map(|place| &self.text[place.clone()])
     }
@@ -41,10 +39,11 @@ impl Elements {
     }
 }
 
-/// The elements of a collection that the query wants, in its order.
+/// Returns the collection's elements, sorted and limited as the query specifies.
 ///
 /// # Errors
-/// `WRONGTYPE`, that a weight is not a number, or `-OOM` if sorting needs more than `limit` bytes.
+/// Returns `WRONGTYPE`, an error for a non-numeric weight, or `-OOM` if sorting needs more than
+/// `limit` bytes.
 pub(super) fn arrange(
     value: Option<ValueRef<'_>>,
     query: &Query<'_>,
@@ -64,8 +63,8 @@ pub(super) fn arrange(
         return Err(OUT_OF_MEMORY);
     }
     if query.keeps_order() {
-        // Redis sorts a set that is to be stored, or seen by a script, since its sets have no order
-        // of their own.
+        // Redis sorts a set anyway if the result is stored or returned to a script, because its
+        // sets have no deterministic order.
         if !(matches!(value, ValueRef::Set(_)) && (query.store.is_some() || query.is_scripted)) {
             return Ok(collect(seen, query.range(len), len, query.descends));
         }
@@ -85,8 +84,8 @@ pub(super) fn arrange(
     Ok(found)
 }
 
-/// The elements at some places of the collection's own order, or of its reverse. A set has none that
-/// could be reversed.
+/// Copies the elements in `range` of the collection's native order, or of its reverse. `reversed`
+/// has no effect on sets.
 fn collect(
     (value, now_ms): (ValueRef<'_>, u64),
     range: Range<usize>,
@@ -122,7 +121,7 @@ fn collect(
     found
 }
 
-/// An element without a weight counts as zero; of equal weights, the elements decide.
+/// Sorts numerically. A missing weight counts as zero, and ties are broken by the elements.
 fn sort_numbers(
     found: &mut Elements,
     query: &Query<'_>,
@@ -134,23 +133,23 @@ fn sort_numbers(
         found.iter().map(|element| by.with(keys, element, weight)).collect();
     let weights = weights.ok_or(NOT_NUMBERS)?;
     sort_by(found, query, |one, other| {
-        let by_weight = weights[one.0].partial_cmp(&weights[other.0]).expect("NaN was refused");
+        let by_weight = weights[one.0].partial_cmp(&weights[other.0]).expect("weights are never NaN");
         by_weight.then_with(|| one.1.cmp(other.1))
     });
     Ok(())
 }
 
-/// An element without a weight comes first. Those of equal weights stay in their order.
+/// Sorts bytewise and stably. Elements with a missing weight come first.
 fn sort_texts(found: &mut Elements, query: &Query<'_>, by: &Pattern<'_>, keys: &Keys<'_>) {
     if query.by.is_none() {
         return sort_by(found, query, |one, other| one.1.cmp(other.1));
     }
-    // All of them may be one long string, so that none is copied.
+    // Weights are borrowed, not copied, because all of them may be the same large string.
     let weights: Vec<_> = found.iter().map(|element| by.text(keys, element)).collect();
     sort_by(found, query, |one, other| weights[one.0].cmp(&weights[other.0]));
 }
 
-/// Sorts elements; they are compared with the numbers that they had before.
+/// Sorts the elements. `compare` receives each element with its original index.
 fn sort_by(
     found: &mut Elements,
     query: &Query<'_>,

@@ -1,4 +1,4 @@
-//! Keys whose names derive from an element: `weight_*`, or `user_*->age` for a field of a hash.
+//! `BY` and `GET` patterns: `weight_*` names a string key, and `user_*->age` names a hash field.
 
 use alloc::borrow::Cow;
 
@@ -6,34 +6,33 @@ use crate::keyspace::{StringRef, ValueRef};
 use crate::slot::Slot;
 use crate::types::{Element, Fields};
 
-/// The keys that patterns look at.
+/// Keyspace access for pattern lookups.
 pub(super) struct Keys<'a> {
-    /// The value of a key.
+    /// Looks up the value of a key.
     pub value: &'a dyn Fn(&[u8]) -> Option<ValueRef<'a>>,
-    /// The time that counts for fields of hashes.
+    /// The time used to decide whether hash fields have expired.
     pub now_ms: u64,
 }
 
-/// A pattern, taken apart.
+/// A parsed pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pattern<'a> {
-    /// `#`: the element.
+    /// `#`: the element itself.
     Element,
-    /// A pattern without a star, which names nothing.
+    /// A pattern without `*`, which matches nothing.
     Nothing,
-    /// The string at a key, or with a field, that field of the hash at it.
+    /// A string key, or a field of a hash key.
     Key {
-        /// What stands before the star.
+        /// The text before the `*`.
         before: &'a [u8],
-        /// What stands behind it.
+        /// The text after the `*`, without the field.
         behind: &'a [u8],
-        /// The field.
         field: Option<&'a [u8]>,
     },
 }
 
 impl<'a> Pattern<'a> {
-    /// Takes a pattern apart. The arrow counts only behind the star and before a field.
+    /// Parses a pattern. `->` is special only after the `*` and if a field name follows.
     pub fn new(text: &'a [u8]) -> Pattern<'a> {
         if text == b"#" {
             return Pattern::Element;
@@ -48,8 +47,8 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// The slot of all keys that a pattern can name, if it is one: a `{tag}` stands before any
-    /// wildcard, or there is no wildcard at all.
+    /// Returns the slot shared by all keys that the pattern can name. That requires a `{tag}`
+    /// before any wildcard, or no wildcard at all.
     pub fn slot_of(text: &[u8]) -> Option<Slot> {
         let special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
         let fixed = text.iter().position(special).unwrap_or(text.len());
@@ -60,7 +59,7 @@ impl<'a> Pattern<'a> {
         (tagged || fixed == text.len()).then(|| Slot::of_key(text))
     }
 
-    /// What the pattern names for an element, as it lies in the keyspace if it does.
+    /// Returns the pattern's value for an element, borrowed from the keyspace where possible.
     pub fn text<'k>(&self, keys: &Keys<'k>, element: &[u8]) -> Option<Cow<'k, [u8]>> {
         let number = |number: i64| Cow::Owned(itoa::Buffer::new().format(number).into());
         let (before, behind, field) = match *self {
@@ -79,7 +78,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Calls `f` with what the pattern names for an element.
+    /// Calls `f` with the pattern's value for an element.
     pub fn with<R>(
         &self,
         keys: &Keys<'_>,

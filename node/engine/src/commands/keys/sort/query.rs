@@ -9,32 +9,31 @@ use crate::command::Args;
 use crate::commands::options::{integer, is};
 use crate::error::{Result, SYNTAX};
 
-/// What a request asks for. The same option may come again: the last one counts.
+/// The parsed options. If an option other than `GET` is repeated, the last one wins.
 #[derive(Debug)]
 pub(super) struct Query<'a> {
     /// The pattern of the keys to sort by.
     pub by: Option<&'a [u8]>,
-    /// What to return of each element; the element itself if there is none.
+    /// The `GET` patterns. If empty, the elements themselves are returned.
     pub gets: Vec<&'a [u8]>,
-    /// From high to low.
     pub descends: bool,
     /// Compares bytes instead of numbers.
     pub alpha: bool,
-    /// Where the result goes, instead of to the client.
+    /// The `STORE` destination.
     pub store: Option<&'a [u8]>,
-    /// A script asks.
+    /// Whether the command is called from a script.
     pub is_scripted: bool,
-    /// What number a weight is.
+    /// The weight parser, which depends on the engine version.
     pub weigh: fn(&[u8]) -> Option<f64>,
     offset: i64,
     count: i64,
 }
 
 impl<'a> Query<'a> {
-    /// Reads the options from word 2 on; `stores` allows `STORE`.
+    /// Parses the options after the key. `stores` allows `STORE`.
     ///
     /// # Errors
-    /// `ERR syntax error`, or that a limit is not an integer.
+    /// Returns a syntax error, or an integer error for an invalid `LIMIT`.
     pub fn parse(args: &Args<'a>, stores: bool) -> Result<Query<'a>> {
         let mut query = Query {
             by: None,
@@ -54,7 +53,7 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
-    /// Reads one option, and returns how many words it takes.
+    /// Parses one option and returns how many arguments it consumed.
     fn option(
         &mut self,
         word: &[u8],
@@ -87,12 +86,12 @@ impl<'a> Query<'a> {
         Ok(1)
     }
 
-    /// Whether `BY` names no key, which means that nothing is to be sorted.
+    /// Returns whether the `BY` pattern has no `*`, which disables sorting.
     pub fn keeps_order(&self) -> bool {
         self.by.is_some_and(|pattern| !pattern.contains(&b'*'))
     }
 
-    /// Which of `len` elements are wanted.
+    /// Returns the range of `len` elements that `LIMIT` selects.
     pub fn range(&self, len: usize) -> Range<usize> {
         let start = usize::try_from(self.offset).map_or(0, |offset| offset.min(len));
         let end = usize::try_from(self.count).map_or(len, |count| count.min(len - start) + start);

@@ -1,30 +1,27 @@
-//! Every metric, declared once: its name, what it does and what it is.
+//! The name, type and help text of every metric.
 //!
-//! What is sent to Prometheus, the alert rules and the dashboard in `deploy/monitoring/` are made from these.
+//! The Prometheus endpoint and the alert rules and dashboard in `deploy/monitoring/` are generated
+//! from these definitions.
 
-/// What a metric does.
+/// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It goes up and down.
     Gauge,
-    /// It only grows, but for restarts and `CONFIG RESETSTAT`. Its samples get `_total` behind their name.
+    /// Only increases, except at a restart or `CONFIG RESETSTAT`. Its samples have the suffix
+    /// `_total`.
     Counter,
-    /// It counts by size.
     Histogram,
 }
 
-/// A metric.
+/// A metric definition.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// Its name.
     pub name: &'static str,
-    /// What it does.
     pub kind: Kind,
-    /// What it is, for people.
     pub help: &'static str,
 }
 
-/// Metrics that are a field of INFO, which is named first.
+/// Metrics that mirror an `INFO` field, each preceded by the field's name.
 pub(super) type Fields = &'static [(&'static str, Metric)];
 
 const fn gauge(name: &'static str, help: &'static str) -> Metric {
@@ -36,52 +33,52 @@ const fn counter(name: &'static str, help: &'static str) -> Metric {
 }
 
 pub(super) const FIELDS: Fields = &[
-    ("uptime_in_seconds", gauge("redis_uptime_in_seconds", "Time since the node's start")),
-    ("connected_clients", gauge("redis_connected_clients", "Connections of clients")),
-    ("maxclients", gauge("redis_max_clients", "Connections that are let in")),
-    ("blocked_clients", gauge("redis_blocked_clients", "Clients that wait for a key or a pause")),
-    ("pubsub_clients", gauge("redis_pubsub_clients", "Clients that listen to channels")),
+    ("uptime_in_seconds", gauge("redis_uptime_in_seconds", "Time since the node started")),
+    ("connected_clients", gauge("redis_connected_clients", "Connected clients")),
+    ("maxclients", gauge("redis_max_clients", "Maximum number of clients")),
+    ("blocked_clients", gauge("redis_blocked_clients", "Blocked or paused clients")),
+    ("pubsub_clients", gauge("redis_pubsub_clients", "Clients with subscriptions")),
     ("watching_clients", gauge("redis_watching_clients", "Clients that watch keys")),
-    ("tracking_clients", gauge("redis_tracking_clients", "Clients that cache what they read")),
+    ("tracking_clients", gauge("redis_tracking_clients", "Clients with tracking enabled")),
     ("total_connections_received", counter("redis_connections_received", "Connections accepted")),
-    ("rejected_connections", counter("redis_rejected_connections", "Connections refused")),
-    ("total_commands_processed", counter("redis_commands_processed", "Commands that have run")),
+    ("rejected_connections", counter("redis_rejected_connections", "Connections rejected")),
+    ("total_commands_processed", counter("redis_commands_processed", "Commands processed")),
     ("total_net_input_bytes", counter("redis_net_input_bytes", "Bytes received from clients")),
     ("total_net_output_bytes", counter("redis_net_output_bytes", "Bytes sent to clients")),
-    ("used_memory", gauge("redis_memory_used_bytes", "Memory that is allocated")),
-    ("used_memory_rss", gauge("redis_memory_used_rss_bytes", "Memory that the system counts")),
-    ("used_memory_peak", gauge("redis_memory_used_peak_bytes", "The most memory that was used")),
-    ("used_memory_dataset", gauge("redis_memory_used_dataset_bytes", "Memory that holds data")),
-    ("used_memory_startup", gauge("redis_memory_used_startup_bytes", "Memory used without data")),
-    ("maxmemory", gauge("redis_memory_max_bytes", "The limit of memory; 0 for none")),
+    ("used_memory", gauge("redis_memory_used_bytes", "Allocated memory")),
+    ("used_memory_rss", gauge("redis_memory_used_rss_bytes", "Resident set size")),
+    ("used_memory_peak", gauge("redis_memory_used_peak_bytes", "Peak allocated memory")),
+    ("used_memory_dataset", gauge("redis_memory_used_dataset_bytes", "Memory used by data")),
+    ("used_memory_startup", gauge("redis_memory_used_startup_bytes", "Memory used at startup")),
+    ("maxmemory", gauge("redis_memory_max_bytes", "The maxmemory limit; 0 for none")),
     (
         "mem_fragmentation_ratio",
         gauge(
             "redis_mem_fragmentation_ratio",
-            "Memory that the system counts by what is allocated",
+            "Ratio of resident set size to allocated memory",
         ),
     ),
-    ("keyspace_hits", counter("redis_keyspace_hits", "Reads that have found their key")),
-    ("keyspace_misses", counter("redis_keyspace_misses", "Reads that have not")),
-    ("expired_keys", counter("redis_expired_keys", "Keys removed since their time had come")),
-    ("evicted_keys", counter("redis_evicted_keys", "Keys removed to make room")),
-    ("pubsub_channels", gauge("redis_pubsub_channels", "Channels that somebody listens to")),
-    ("pubsub_patterns", gauge("redis_pubsub_patterns", "Patterns that somebody listens to")),
-    ("used_cpu_user", counter("redis_cpu_user_seconds", "Processor time in the program")),
-    ("used_cpu_sys", counter("redis_cpu_sys_seconds", "Processor time in the kernel")),
-    ("loading", gauge("redis_loading_dump_file", "1 while the data is being read after a start")),
-    ("connected_slaves", gauge("redis_connected_slaves", "Followers that a leader has")),
+    ("keyspace_hits", counter("redis_keyspace_hits", "Successful key lookups")),
+    ("keyspace_misses", counter("redis_keyspace_misses", "Failed key lookups")),
+    ("expired_keys", counter("redis_expired_keys", "Keys deleted by expiration")),
+    ("evicted_keys", counter("redis_evicted_keys", "Keys evicted because of maxmemory")),
+    ("pubsub_channels", gauge("redis_pubsub_channels", "Channels with subscribers")),
+    ("pubsub_patterns", gauge("redis_pubsub_patterns", "Patterns with subscribers")),
+    ("used_cpu_user", counter("redis_cpu_user_seconds", "User CPU time")),
+    ("used_cpu_sys", counter("redis_cpu_sys_seconds", "System CPU time")),
+    ("loading", gauge("redis_loading_dump_file", "1 while data is loading at startup")),
+    ("connected_slaves", gauge("redis_connected_slaves", "Followers and Redis replicas")),
     (
         "rdb_bgsave_in_progress",
         gauge("redis_rdb_bgsave_in_progress", "1 while a snapshot is written"),
     ),
     (
         "rdb_last_save_time",
-        gauge("redis_rdb_last_save_timestamp_seconds", "When the last snapshot was taken"),
+        gauge("redis_rdb_last_save_timestamp_seconds", "Unix time of the last snapshot"),
     ),
     (
         "rdb_last_bgsave_status",
-        gauge("redis_rdb_last_bgsave_status", "0 if the last snapshot has failed"),
+        gauge("redis_rdb_last_bgsave_status", "0 if the last snapshot failed"),
     ),
     (
         "aof_last_write_status",
@@ -89,43 +86,43 @@ pub(super) const FIELDS: Fields = &[
     ),
     (
         "quoris_term",
-        gauge("quoris_term", "The term of the shard's log: it grows with each election"),
+        gauge("quoris_term", "Raft term of the shard; increases with each election"),
     ),
-    ("quoris_voters", gauge("quoris_voters", "Nodes whose word counts in the shard")),
-    ("quoris_last_index", gauge("quoris_last_index", "The last entry in the node's log")),
-    ("quoris_commit_index", gauge("quoris_commit_index", "The last entry known to be committed")),
-    ("quoris_applied_index", gauge("quoris_applied_index", "The last entry that was applied")),
+    ("quoris_voters", gauge("quoris_voters", "Voting members of the shard")),
+    ("quoris_last_index", gauge("quoris_last_index", "Index of the last log entry")),
+    ("quoris_commit_index", gauge("quoris_commit_index", "Index of the last committed entry")),
+    ("quoris_applied_index", gauge("quoris_applied_index", "Index of the last applied entry")),
     ("quoris_entries_proposed", counter("quoris_entries_proposed", "Entries proposed by the node")),
-    ("quoris_draining", gauge("quoris_draining", "1 if the node was told to lead nothing")),
-    ("quoris_nodes_wrong", gauge("quoris_nodes_wrong", "Replicas whose state is not the shard's")),
+    ("quoris_draining", gauge("quoris_draining", "1 if the node is drained of leadership")),
+    ("quoris_nodes_wrong", gauge("quoris_nodes_wrong", "Replicas that have diverged")),
     (
         "quoris_nodes_at_odds",
-        gauge("quoris_nodes_at_odds", "Replicas that differ, and nobody can tell which is right"),
+        gauge("quoris_nodes_at_odds", "Replicas that differ without a quorum on any state"),
     ),
     ("quoris_archive_status", gauge("quoris_archive_status", "0 if the archive cannot be written")),
     (
         "quoris_archive_lag",
-        gauge("quoris_archive_lag", "Entries that the archive does not have yet"),
+        gauge("quoris_archive_lag", "Applied entries not yet archived"),
     ),
     (
         "quoris_disk_total_bytes",
-        gauge("quoris_disk_total_bytes", "Size of the disk under the data"),
+        gauge("quoris_disk_total_bytes", "Size of the data directory's file system"),
     ),
-    ("quoris_disk_free_bytes", gauge("quoris_disk_free_bytes", "What can still be written there")),
+    ("quoris_disk_free_bytes", gauge("quoris_disk_free_bytes", "Free space for the data directory")),
 ];
 
-/// Those that are a line of CLUSTER INFO.
+/// Metrics that mirror a `CLUSTER INFO` field.
 pub(super) const CLUSTER_FIELDS: Fields = &[
-    ("cluster_state", gauge("redis_cluster_state", "1 if the cluster serves what it is meant to")),
-    ("cluster_slots_assigned", gauge("redis_cluster_slots_assigned", "Slots that a shard owns")),
-    ("cluster_slots_ok", gauge("redis_cluster_slots_ok", "Slots whose leader answers")),
-    ("cluster_slots_fail", gauge("redis_cluster_slots_fail", "Slots that nobody serves")),
-    ("cluster_known_nodes", gauge("redis_cluster_known_nodes", "Nodes of the cluster")),
+    ("cluster_state", gauge("redis_cluster_state", "1 if the cluster state is ok")),
+    ("cluster_slots_assigned", gauge("redis_cluster_slots_assigned", "Slots assigned to a shard")),
+    ("cluster_slots_ok", gauge("redis_cluster_slots_ok", "Slots with a responsive leader")),
+    ("cluster_slots_fail", gauge("redis_cluster_slots_fail", "Slots that are not served")),
+    ("cluster_known_nodes", gauge("redis_cluster_known_nodes", "Nodes in the cluster")),
     ("cluster_size", gauge("redis_cluster_size", "Shards that own slots")),
-    ("cluster_current_epoch", gauge("redis_cluster_current_epoch", "Changes of the topology")),
+    ("cluster_current_epoch", gauge("redis_cluster_current_epoch", "Current topology epoch")),
 ];
 
-/// Declares metrics that are made for themselves: `NAME: metric;`.
+/// Declares metrics that are computed individually instead of from a field: `NAME: metric;`.
 macro_rules! singles {
     ($($name:ident: $metric:expr;)+) => {
         $(pub(super) const $name: Metric = $metric;)+
@@ -134,36 +131,36 @@ macro_rules! singles {
 }
 
 singles! {
-    UP: gauge("redis_up", "1 if the node answers");
-    INSTANCE: gauge("redis_instance_info", "What the node is, in its labels");
+    UP: gauge("redis_up", "1 if the node responds");
+    INSTANCE: gauge("redis_instance_info", "Role, version and identity of the node, as labels");
     LEADS: gauge("quoris_leads", "1 if the node leads its shard");
     HAS_LEADER: gauge("quoris_has_leader", "1 if the node is, or is in contact with, a shard leader that has a quorum");
-    FOLLOWER_UP: gauge("quoris_follower_up", "1 if the follower answers its leader, who says this");
-    FOLLOWER_LAG: gauge("quoris_follower_lag", "Entries of the leader that its follower lacks");
+    FOLLOWER_UP: gauge("quoris_follower_up", "1 if the follower responds; reported by its leader");
+    FOLLOWER_LAG: gauge("quoris_follower_lag", "Replication lag of the follower, in log entries");
     CERTIFICATE_END: gauge(
         "quoris_certificate_end_timestamp_seconds",
-        "When the certificate expires that clients are shown"
+        "Unix time at which the TLS certificate for clients expires"
     );
     DB_KEYS: gauge("redis_db_keys", "Keys by database");
-    DB_EXPIRING: gauge("redis_db_keys_expiring", "Keys by database that will expire");
+    DB_EXPIRING: gauge("redis_db_keys_expiring", "Keys with a TTL, by database");
     CALLS: counter("redis_commands", "Calls by command");
     TIME: counter("redis_commands_duration_seconds", "Time spent by command");
-    FAILED: counter("redis_commands_failed_calls", "Calls that have failed, by command");
-    REJECTED: counter("redis_commands_rejected_calls", "Calls refused before they ran, by command");
+    FAILED: counter("redis_commands_failed_calls", "Failed calls by command");
+    REJECTED: counter("redis_commands_rejected_calls", "Calls rejected before execution, by command");
     LATENCIES: Metric {
         name: "redis_commands_latencies_usec",
         kind: Kind::Histogram,
-        help: "How long calls took, in microseconds, by command",
+        help: "Command latency in microseconds, by command",
     };
     ERRORS: counter("redis_errors", "Error replies by code");
     CHORE_TIME: counter(
         "quoris_chore_seconds",
-        "Time that clients had to wait for what the node does by itself"
+        "Time for which background tasks occupied the node thread"
     );
-    CHORE_MAX: gauge("quoris_chore_seconds_max", "The longest such wait");
+    CHORE_MAX: gauge("quoris_chore_seconds_max", "Longest single step of a background task");
 }
 
-/// All of them.
+/// Returns every metric definition.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
     let fields = FIELDS.iter().chain(CLUSTER_FIELDS).map(|(_, metric)| metric);
     fields.chain(SINGLES)

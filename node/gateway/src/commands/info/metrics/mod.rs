@@ -1,7 +1,7 @@
-//! What INFO tells, for systems that draw curves and raise alarms.
+//! The `INFO` values as metrics for Prometheus and OpenTelemetry.
 //!
-//! Each metric is named as the usual exporter for Redis names it, so that dashboards and alarms go on
-//! working; what only this server has begins with `quoris_`. The values are those of INFO.
+//! Metrics use the names of `redis_exporter`, so existing dashboards and alerts keep working.
+//! Quoris-specific metrics start with `quoris_`.
 
 mod declared;
 
@@ -22,33 +22,31 @@ use crate::gateway::Gateway;
 use crate::metrics::host_and_port;
 use crate::stats::CommandStats;
 
-/// Bounds of the buckets in which the durations of commands are counted: powers of two up to a second,
-/// in microseconds.
+/// Number of finite buckets in the command latency histogram. The bounds are powers of two in
+/// microseconds, up to about one second.
 const BUCKETS: usize = 21;
 
-/// What one node says of one thing.
+/// One value of a metric on one node.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// What is measured.
     pub metric: &'static Metric,
-    /// Of what, if the node has several.
+    /// Distinguishes the samples of one metric.
     pub labels: Vec<(&'static str, String)>,
-    /// What was found.
     pub value: Value,
 }
 
-/// What is found when a metric is asked for.
+/// The value of a [`Sample`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// Of a gauge or a counter.
+    /// A gauge or counter.
     Number(f64),
-    /// Of a histogram.
+    /// A histogram.
     Buckets {
-        /// All that was counted, together.
+        /// Sum of all observations.
         sum: f64,
-        /// How often something was.
+        /// Number of observations.
         count: u64,
-        /// Upper bounds, each with what lies between it and the one before.
+        /// Upper bounds with their non-cumulative counts.
         buckets: Vec<(f64, u64)>,
     },
 }
@@ -128,13 +126,13 @@ pub(crate) fn samples(gateway: &Gateway) -> Vec<Sample> {
     samples
 }
 
-/// The fields of all sections.
+/// Returns the getters of all `INFO` fields, by name.
 fn by_name() -> BTreeMap<&'static str, fn(&Facts<'_>) -> Option<String>> {
     let fields = SECTIONS.iter().flat_map(|section| section.fields);
     fields.map(|Field(name, value)| (*name, *value)).collect()
 }
 
-/// What a field says, as a number.
+/// Converts a field's text to a number: `ok` is 1, and `err` or `fail` is 0.
 fn number(text: &str) -> Option<f64> {
     match text {
         "ok" => Some(1.0),
@@ -168,7 +166,7 @@ mod tests {
     fn every_metric_is_a_field_of_info() {
         let fields = by_name();
         for (name, metric) in FIELDS {
-            assert!(fields.contains_key(name), "{} is to be {name}", metric.name);
+            assert!(fields.contains_key(name), "{} needs the INFO field {name}", metric.name);
         }
     }
 
@@ -188,7 +186,7 @@ mod tests {
         }
         stats.each_command(|_, stats| {
             let Some(Value::Buckets { sum, count, buckets }) = latencies(stats) else {
-                panic!("there are some");
+                panic!("expected a histogram");
             };
             assert_eq!((sum, count), (5_001_803.0, 6));
             let used: Vec<_> = buckets.into_iter().filter(|(_, count)| *count > 0).collect();
